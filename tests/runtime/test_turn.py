@@ -30,6 +30,7 @@ class FakeNode:
             raise RuntimeError(call)
 
     def advance(self, past_ms): ...
+    def note_gap(self, end_ms, gap_ms, busy_ms): ...
     def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:
         assert wall_ms > 1_500_000_000_000 and now_ms > 0
         self._note("begin")

@@ -333,14 +333,14 @@ class FakeNode:
         member = next((member for member in MEMBERS if member.name == name), None)
         done(Refused(f"there is no member {name}") if member is None else LostMember(member, 7))
 
-    def flush(self, done: Callable[[Failure | None], None]) -> None:
+    def flush(self, done: Callable[[Failure | None], None], is_abandoned=None) -> None:
         self.log.append(("flush", b"", ""))
         failure = self.fail.get(b"")
         if failure is None:
             self.records.clear()
         self._answer(partial(done, failure))
 
-    def flush_all(self, done: Callable[[Failure | None], None]) -> None:
+    def flush_all(self, done: Callable[[Failure | None], None], is_abandoned=None) -> None:
         self.flush(done)
         for bucket in self.buckets.values():
             bucket.records.clear()
@@ -478,6 +478,7 @@ class Connection:
         self.output = b""
         self.writes = 0
         self.is_closed = False
+        self.has_closed = False  # The client has closed its end.
         self.unsent_bytes = 0
         self.reading = True
         self._later: list[Callable[[], None]] = []
@@ -493,6 +494,7 @@ class Connection:
             address="127.0.0.1:50000",
             local_address="127.0.0.1:7379",
             unsent_bytes=lambda: self.unsent_bytes,
+            has_closed=lambda: self.has_closed,
         )
 
     def _write(self, data: bytes) -> None:

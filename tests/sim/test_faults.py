@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from msgspec import structs
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED, WRITES
 
@@ -32,6 +31,7 @@ from ringwise.core.data.types import or_set as sets
 from ringwise.core.data.types.counter import age_key
 from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.data.types.or_map import KINDS, Field
+from ringwise.core.errors import QuorumNotReached
 from ringwise.core.gossip.membership import Membership
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
@@ -45,6 +45,7 @@ from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.repair.range_sync import RangeSync
+from ringwise.core.replication import forwarding
 from ringwise.core.replication.forward_receiver import ForwardReceiver
 from ringwise.core.replication.forwarding import ForwardBatch, Forwarding
 from ringwise.core.replication.reads.batch import ReadBatch
@@ -179,14 +180,9 @@ def newer_answer_ignored(patch: Patch) -> None:
 
 def refusal_after_a_lost_coordinator(patch: Patch) -> None:
     """A write is refused, although the owner that died with it may have applied it."""
-    receive = Forwarding.receive
-
-    def forget_first(self: Forwarding, batch: ForwardBatch, link: Any, message: Any) -> None:
-        batch.tried = ()
-        batch.operations = [structs.replace(each, again=False) for each in batch.operations]
-        receive(self, batch, link, message)
-
-    patch.setattr(Forwarding, "receive", forget_first)
+    patch.setattr(
+        forwarding, "UnknownOutcome", lambda needed, acknowledged, **_: QuorumNotReached(needed, acknowledged)
+    )
 
 
 def differences_not_repaired(patch: Patch) -> None:

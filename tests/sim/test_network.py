@@ -24,7 +24,7 @@ class Recorder:
     def connected(self, end: LinkEnd) -> None:
         self.ends.append(end)
 
-    def dial_failed(self, name: str) -> None:
+    def dial_failed(self, name: str, is_refused: bool) -> None:
         self.failed_dials.append(name)
 
     def received(self, end: LinkEnd, messages: list[Message]) -> None:

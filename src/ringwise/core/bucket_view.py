@@ -64,7 +64,7 @@ class NodeParts(Protocol):
     @property
     def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool, bytes], None]: ...
     @property
-    def flush(self) -> Callable[[Callable[[Failure | None], None], Bucket], None]: ...
+    def flush(self) -> Callable[[Callable[[Failure | None], None], Bucket, Callable[[], bool]], None]: ...
     @property
     def explain(self) -> Callable[[bytes, Callable[[Explanation | Failure], None], Bucket], None]: ...
 
@@ -133,8 +133,8 @@ class BucketView:
     ) -> None:
         self._node.scan(cursor, count, level, done, self.bucket, names_only, pattern)
 
-    def flush(self, done: Callable[[Failure | None], None]) -> None:
-        self._node.flush(done, self.bucket)
+    def flush(self, done: Callable[[Failure | None], None], is_abandoned: Callable[[], bool] = lambda: False) -> None:
+        self._node.flush(done, self.bucket, is_abandoned)
 
     def explain(self, key: bytes, done: Callable[[Explanation | Failure], None]) -> None:
         self._node.explain(key, done, self.bucket)

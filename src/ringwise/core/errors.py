@@ -24,6 +24,7 @@ class Cause(IntEnum):
     UNDECIDED = 2  # The decision of an earlier transaction is out of reach (R21).
     EMPTIED = 3  # A flush has taken the receipt of the step away (R19).
     TOO_LARGE = 4  # One step cannot make so large a change.
+    ABANDONED = 5  # The client or the forwarding node may have given the write up (R22).
 
 
 class Failure(Exception):
@@ -161,6 +162,16 @@ class Busy(Refused):
     code = "TRYAGAIN"
 
 
+class Abandoned(Refused):
+    """A write has waited, and its client may have given it up and written the key again (R22)."""
+
+    code = Busy.code
+    text = "the write has waited for so long that its client may have given it up, nothing was done; try again"
+
+    def __init__(self) -> None:
+        super().__init__(cause=Cause.ABANDONED)
+
+
 class Overloaded(Refused):
     """A queue is full. An immediate refusal is better than a growing latency."""
 
@@ -191,10 +202,10 @@ class NotReady(Refused):
 
 
 class TooLate(Refused):
-    """This node was paused, or got the operation late. Another owner may have taken it over meanwhile (R1)."""
+    """This node was paused, or got the operation late. Its sender may have given it up meanwhile (R1)."""
 
     code = "TOOLATE"
-    text = "this node was paused, and another owner may have taken over the operation; nothing was changed, try again"
+    text = "this node was paused, or the operation has reached it too late; nothing was changed, try again"
 
 
 class OwnersChanged(TooLate):

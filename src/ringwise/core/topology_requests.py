@@ -39,6 +39,7 @@ from ringwise.core.cluster.slot_moves import (
 )
 from ringwise.core.consistency import EACH, MAJORITY
 from ringwise.core.errors import (
+    Abandoned,
     Busy,
     Failure,
     FlushNotAgreed,
@@ -99,23 +100,37 @@ class TopologyRequests(NodeProtocol):
         self._timer = self._timers.add(self._ask_members)
         self._turn.on(turn_end.TOPOLOGY_REQUESTS, self._answer)
 
-    def flush(self, done: Callable[[Failure | None], None], bucket: Bucket | None = None) -> None:
-        """Flushes a bucket, or the default bucket."""
+    def flush(
+        self,
+        done: Callable[[Failure | None], None],
+        bucket: Bucket | None = None,
+        is_abandoned: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Flushes a bucket, or the default bucket. The flush is not proposed any more once it `is_abandoned` (R22)."""
         bucket = bucket or self._buckets.home
         number = bucket.number
-        self._flush(done, lambda document: flush(document, number), bucket.slots)
+        self._flush(done, lambda document: flush(document, number), bucket.slots, is_abandoned)
 
-    def flush_all(self, done: Callable[[Failure | None], None]) -> None:
+    def flush_all(
+        self, done: Callable[[Failure | None], None], is_abandoned: Callable[[], bool] = lambda: False
+    ) -> None:
         """Flushes all buckets with one document."""
-        self._flush(done, flush_all, range(self._topology.slots))
+        self._flush(done, flush_all, range(self._topology.slots), is_abandoned)
 
-    def _flush(self, done: Callable[[Failure | None], None], change: Change, slots: range) -> None:
+    def _flush(
+        self, done: Callable[[Failure | None], None], change: Change, slots: range, is_abandoned: Callable[[], bool]
+    ) -> None:
         """`slots`: those whose owners have to know of it before the client hears that the keys are gone."""
         if self._flushes >= FLUSHES_MAX:
             done(Overloaded("flush", FLUSHES_MAX))
             return
         self._flushes += 1
         deadline_ms = self._now.now_ms + self._config.flush_timeout_ms
+
+        def change_in_time(document: Document) -> Document | None:
+            if is_abandoned():
+                raise ChangeRefused(Abandoned.text)
+            return change(document)
 
         def answer(failure: Failure | None) -> None:
             self._flushes -= 1
@@ -130,7 +145,7 @@ class TopologyRequests(NodeProtocol):
             is_known = partial(self._known_to_owners, slots)
             self._wait(_Pending(document.epoch, deadline_ms, is_known, partial(answer, None), late))
 
-        self._propose(change, decided, answer, FlushNotAgreed, deadline_ms)
+        self._propose(change_in_time, decided, answer, FlushNotAgreed, deadline_ms)
 
     def change_buckets(self, change: Change, done: Callable[[Document | Failure], None]) -> None:
         """Creates, changes or drops a bucket."""

@@ -47,6 +47,8 @@ class TurnClock:
         "jumped",
         "machine_ms",
         "now_ms",
+        "old_input_until_ms",
+        "pause_ended_ms",
         "skew_ms",
         "sleep_ms_max",
         "slow_clocks",
@@ -64,6 +66,8 @@ class TurnClock:
         self._slept_ms = 0.0  # by choice, at most, since then
         self._gap = 0.0, 0.0  # the last two runs with a pause between them
         self._was_paused, self._resumed_ms = False, -inf
+        self.pause_ended_ms = -inf  # Clients may have given up what they sent before this time (R22).
+        self.old_input_until_ms = -inf  # Such requests may arrive until this time.
         self.machine_ms = 0  # the time by the machine's clock
         self.jump_max_ms = jump_max_ms
         self.jumped = False  # a jump is being ignored
@@ -117,6 +121,11 @@ class TurnClock:
     def note_pause(self) -> None:
         """The next run of the timers ends a pause that `slowness` does not make up for, whatever its delay says."""
         self._was_paused = True
+
+    def note_standstill(self, ended_ms: float, old_input_until_ms: float) -> None:
+        """Notes a pause that has lasted for longer than a request timeout."""
+        self.pause_ended_ms = ended_ms
+        self.old_input_until_ms = max(self.old_input_until_ms, old_input_until_ms)
 
     @property
     def is_resuming(self) -> bool:

@@ -17,7 +17,9 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
+from math import inf
 from typing import Any, cast
 
 from aiohttp import web
@@ -26,12 +28,13 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.sockets import ACCEPT_PAUSE_S, accept_some, address_text, open_listeners
+from ringwise.runtime.sockets import ACCEPT_PAUSE_S, Accepted, Acceptor, address_text, open_listeners
 from ringwise.runtime.turn import Turn
 from ringwise.server.access.login import log_in
 from ringwise.server.access.rights import OF_NOBODY, Rights, default_rights
 from ringwise.server.connection.admission_control import Label
 from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.patience import Patience
 from ringwise.server.http.app import App, Match, body_too_large
 from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized
@@ -75,11 +78,12 @@ LIMITS = Limits()
 class _Connection(web.RequestHandler):
     """aiohttp's protocol, with JSON bodies for its own errors, and with further limits."""
 
-    __slots__ = ("_pending_bytes", "_server")
+    __slots__ = ("_pending_bytes", "_server", "opened_ms")
 
-    def __init__(self, server: HttpServer, manager: web.Server, **options: Any) -> None:
+    def __init__(self, server: HttpServer, manager: web.Server, opened_ms: float, **options: Any) -> None:
         super().__init__(manager, **options)
         self._server = server
+        self.opened_ms = opened_ms
         self._pending_bytes = 0  # since the last request that was complete
 
     # Errors in these three methods must end this connection. If they reached the loop's handler, it would stop the node.
@@ -114,6 +118,9 @@ class _Connection(web.RequestHandler):
         self._server.connections.discard(self)
         super().connection_lost(exc)
 
+    def has_closed(self) -> bool:
+        return self.transport is None or self.transport.is_closing()
+
     def _check_pending(self, size: int) -> None:
         """Ends a connection that sends an endless head, or many requests without waiting for answers."""
         waits = not self._request_count or (self._waiter is not None and not self._waiter.done())
@@ -138,7 +145,7 @@ class _Connection(web.RequestHandler):
         message: str | None = None,
     ) -> web.StreamResponse:
         """For input that is no HTTP, and for mistakes of this program. Both end the connection."""
-        if isinstance(exc, ConnectionError) and (self.transport is None or self.transport.is_closing()):
+        if isinstance(exc, ConnectionError) and self.has_closed():
             raise exc  # The client is gone, and aiohttp ends its connection without a word.
         if isinstance(exc, HttpProcessingError):
             refusal = _malformed(exc)
@@ -164,11 +171,12 @@ class _Server(web.Server):
         super().__init__(server.handle, handler_cancellation=True)
         self._http = server
 
-    def __call__(self) -> web.RequestHandler:
+    def __call__(self, opened_ms: float = -inf) -> web.RequestHandler:
         limits = self._http.limits
         return _Connection(
             self._http,
             self,
+            opened_ms,
             loop=self._http.loop,
             access_log=None,
             logger=logging.getLogger("ringwise.http"),
@@ -220,6 +228,8 @@ class HttpServer:
         self._server = _Server(self)
         self._listeners: list[socket.socket] = []
         self._handshakes: set[asyncio.Task[None]] = set()
+        self._acceptor = Acceptor(self._pause_accepting)
+        turn.call_after_pauses(self._accept_waiting)
 
     async def listen(self, host: str, port: int, *, shared: bool = False) -> None:
         """Opens a port; raises OSError. A `shared` port may be open in other processes, too."""
@@ -227,16 +237,22 @@ class HttpServer:
             self._listeners.append(listener)
             self._resume_accepting(listener)
 
+    def _accept_waiting(self) -> None:
+        for listener in self._listeners:
+            self._accept(listener)
+
     def _accept(self, listener: socket.socket) -> None:
         """A server of the event loop would take one connection in each turn, which is too few when turns are long."""
-        for sock, _ in accept_some(listener, self._pause_accepting):
-            self._handshakes.add(task := self.loop.create_task(self._connect(sock)))
+        self._turn.enter()
+        for accepted in self._acceptor.accept_some(listener, self._node.now.now_ms):
+            self._handshakes.add(task := self.loop.create_task(self._connect(accepted)))
             task.add_done_callback(self._handshakes.discard)
 
-    async def _connect(self, sock: socket.socket) -> None:
+    async def _connect(self, accepted: Accepted) -> None:
+        protocol, sock = partial(self._server, accepted.opened_ms), accepted.socket
         timeout_s = self.limits.handshake_timeout_s if self._tls is not None else None
         try:
-            await self.loop.connect_accepted_socket(self._server, sock, ssl=self._tls, ssl_handshake_timeout=timeout_s)
+            await self.loop.connect_accepted_socket(protocol, sock, ssl=self._tls, ssl_handshake_timeout=timeout_s)
         except OSError as error:
             self._failed_handshakes.log(reason=error)
 
@@ -278,13 +294,7 @@ class HttpServer:
                     while len(body) >= LARGE_BODY_BYTES and self._congested():
                         await asyncio.sleep(CONGESTED_PAUSE_S)
                 if match.route.path.startswith(ABOUT_KEYS):
-                    place = _Place(self, match)
-                    try:
-                        if not place.enter():
-                            await place.wait()
-                        answer = await self.app.answer(match, rights)
-                    finally:
-                        place.leave()
+                    answer = await self._answer_about_keys(cast(_Connection, request.protocol), match, rights)
                 else:
                     answer = await self.app.answer(match, rights)
                 if rights is OF_NOBODY:
@@ -306,6 +316,22 @@ class HttpServer:
             raise ConnectionResetError("the client does not read") from error
         finally:
             memory.release()
+
+    async def _answer_about_keys(self, connection: _Connection, match: Match, rights: Rights) -> Answer:
+        """Waits for a place (B7), and answers. It ends the connection instead if the request is an abandoned write (R22)."""
+        patience = Patience(self._node, connection.opened_ms, connection.has_closed)
+        place = _Place(self, match, patience)
+        try:
+            if not place.enter():
+                await place.wait()
+                self._turn.enter()
+            if match.route.writes and (patience.has_left or patience.may_bring_old_requests):
+                self._clients.reset_after_pause += not patience.has_left
+                connection.force_close()
+                raise ConnectionResetError("the client may have given up its write")
+            return await self.app.answer(match, rights, partial(patience.has_given_up, self._node.now.now_ms))
+        finally:
+            place.leave()
 
     async def _log_in(self, request: web.BaseRequest) -> Rights:
         """Checks the password; raises Refusal. A load balancer needs none on the paths that are open to it, and is nobody."""
@@ -364,10 +390,11 @@ class HttpServer:
 class _Place:
     """One request's place among those that are under way (B7)."""
 
-    __slots__ = ("_admitted", "_match", "_server")
+    __slots__ = ("_admitted", "_match", "_server", "patience")
 
-    def __init__(self, server: HttpServer, match: Match) -> None:
+    def __init__(self, server: HttpServer, match: Match, patience: Patience) -> None:
         self._server, self._match = server, match
+        self.patience = patience
         self._admitted: asyncio.Future[None] | None = None
 
     def enter(self) -> bool:
@@ -392,6 +419,7 @@ class _Place:
         return f"http {self._match.route.name}", self._match.request.key.encode(errors="replace")
 
     def admit(self) -> None:
+        self.patience.end_wait()
         if self._admitted is not None and not self._admitted.done():
             self._admitted.set_result(None)
 

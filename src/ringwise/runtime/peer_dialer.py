@@ -38,6 +38,7 @@ class DialerOwner(Protocol):
     def is_settled(self, found: NodeId) -> bool: ...
     def make_link(self, dialer: Dialer) -> PeerLink: ...
     def check_tried(self) -> None: ...
+    def note_stopped(self, peer: NodeId) -> None: ...
     def clear_refused(self, dialer: Dialer) -> None: ...
 
 
@@ -146,6 +147,8 @@ class Dialer:
                 self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")
         except OSError as error:  # or TimeoutError, which is a subclass
             self.is_port_closed = isinstance(error, ConnectionRefusedError)
+            if self.is_port_closed and self.expected is not None and address == self.address:
+                self._peers.note_stopped(self.expected)
             self.fail(error.strerror or "no answer")
         except ValueError as error:  # gossip has brought an impossible host
             self.fail(str(error))

@@ -236,6 +236,11 @@ class Peers:
             self._dialing_timer = self.loop.call_later(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S, self._end_dialing)
             self.check_tried()
 
+    def note_stopped(self, peer: NodeId) -> None:
+        """Tells the node that the port of a member has refused a connection, so that its process has ended."""
+        self.turn.enter()
+        self.node.note_stopped(peer)
+
     def check_tried(self) -> None:
         """After a start, operations wait until the node has tried to reach each member (R2)."""
         has_begun = self._is_dialing and self._dialing_timer is not None

@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import select
 import socket
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
-from typing import Any
+from math import inf
+from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_hexdigest
 
@@ -46,19 +48,46 @@ async def open_listeners(loop: asyncio.AbstractEventLoop, host: str, port: int, 
     return listeners
 
 
-def accept_some(listener: socket.socket, pause: Callable[[socket.socket], None]) -> Iterator[tuple[socket.socket, Any]]:
-    """Yields new connections with their addresses. Calls `pause` if the listener should rest for `ACCEPT_PAUSE_S`."""
-    for _ in range(ACCEPTS_MAX):
-        try:
-            sock, address = listener.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-            return
-        except OSError as error:
-            log.warning("accept_failed", reason=error)
-            pause(listener)
-            return
-        sock.setblocking(False)
-        yield sock, address
+class Accepted(NamedTuple):
+    socket: socket.socket
+    address: Any
+    opened_ms: float  # The client has connected at this time or later.
+
+
+class Acceptor:
+    """Accepts the connections of listeners. It calls `pause` if a listener should rest for `ACCEPT_PAUSE_S`.
+
+    A connection may have waited in the queue of its listener during a pause of the process (R22). So the listener has to be
+    asked after each pause, or later connections would seem to be as old.
+    """
+
+    def __init__(self, pause: Callable[[socket.socket], None]) -> None:
+        self._pause = pause
+        self._empty_ms: dict[socket.socket, float] = {}  # The queue of each listener was last empty at this time.
+
+    def accept_some(self, listener: socket.socket, now_ms: float) -> Iterator[Accepted]:
+        """Yields new connections. `now_ms` is the time of the turn."""
+        for _ in range(ACCEPTS_MAX):
+            try:
+                sock, address = listener.accept()
+            except BlockingIOError:
+                self._empty_ms[listener] = now_ms
+                return
+            except (InterruptedError, ConnectionAbortedError):
+                continue
+            except OSError as error:
+                log.warning("accept_failed", reason=error)
+                self._pause(listener)
+                return
+            sock.setblocking(False)
+            yield Accepted(sock, address, self._empty_ms.get(listener, -inf))
+
+
+def has_closed(sock: socket.socket) -> bool:
+    """Returns whether the other side has closed. Linux tells that even if its last data are unread."""
+    poll = select.poll()
+    poll.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
 
 
 def send_at_once(sock: socket.socket) -> None:

@@ -6,6 +6,9 @@ append to the commit log, then one write to each peer, then one write to each cl
 
 After an error in `end_turn` or a timer, the state of the node cannot be trusted, so `fail` stops the process. An error of a
 single input is handled by the connection that brought it.
+
+The process may stand still at any point, also within a turn. So each input looks at the clock, and the node learns of a pause
+before it takes that input (R22).
 """
 
 from __future__ import annotations
@@ -18,6 +21,8 @@ from math import inf
 from typing import TYPE_CHECKING, Protocol
 
 from ringwise.core.turn_clock import DELAY_MS_USUAL
+from ringwise.runtime import log
+from ringwise.runtime.busy_time import BusyTime
 from ringwise.runtime.histogram import Histogram
 
 if TYPE_CHECKING:
@@ -37,6 +42,7 @@ def elapsed_ms() -> float:
 _clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux, or macOS
 
 TIMER_GAP_MS = 10.0  # at least, between two runs of the timers: this time belongs to requests
+PAUSE_CHECK_MS = 100.0  # So often at most, an input checks whether the process has stood still.
 SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
@@ -100,32 +106,58 @@ class Turn:
         self._gap_ends_ms = 0.0
         self._load_noted = elapsed_ms(), 0.0  # when, and the sum of `durations` then
         self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
+        self._busy_time: BusyTime | None = None  # It exists while the timers run.
+        self._pause_check_ms = inf
+        self._after_pause: list[Callable[[], None]] = []
 
     def enter(self) -> None:
         """Opens a turn if none is open. Call it before every input."""
-        if self._open:
+        if self._open and _clock() * 1000.0 < self._pause_check_ms:
             return
-        self._open = True
         wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
-        self.began_ms = now_ms = _clock() * 1000.0
+        now_ms = _clock() * 1000.0
+        has_paused = now_ms >= self._pause_check_ms and self._has_paused(now_ms)
+        if not self._open:
+            self._open = True
+            self._loop.call_soon(self._end)
+        elif not has_paused:
+            return
+        self.began_ms = now_ms
         self._past_ms = past_ms = past_ns * 1e-6
         self._node.begin(wall_ms, now_ms, past_ms)
-        self._loop.call_soon(self._end)
 
     def enter_clients(self) -> None:
         """The same for requests of clients, whose stamps need the exact time."""
-        if self._open:
+        was_open = self._open
+        self.enter()
+        if was_open:
             self._node.advance(self._past_ms + elapsed_ms() - self.began_ms)
-        else:
-            self.enter()
 
     def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
         """Measures the time from the start of this turn until no reply is None, and counts it `weight` times."""
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
+    def call_after_pauses(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` soon after each pause of the process."""
+        self._after_pause.append(callback)
+
+    def _has_paused(self, now_ms: float) -> bool:
+        """Returns whether the process has stood still since the last turn began, and tells the node."""
+        assert self._busy_time is not None
+        self._pause_check_ms = now_ms + PAUSE_CHECK_MS
+        gap_ms = now_ms - self.began_ms
+        if not self._node.note_gap(now_ms, gap_ms, self._busy_time.take_ms()):
+            return False
+        log.warning("paused", ms=round(gap_ms), effect="connections from before are closed if they bring a write")
+        for callback in self._after_pause:
+            self._loop.call_soon(callback)
+        return True
+
     def start(self) -> None:
         """Starts the timers."""
+        self._busy_time = BusyTime()
+        self.began_ms = self._pause_check_ms = elapsed_ms()
         self._set_timer(elapsed_ms())
 
     def _set_timer(self, due_ms: float) -> None:
@@ -139,6 +171,9 @@ class Turn:
     def stop(self) -> None:
         """Stops the timers. An open turn still ends."""
         self._stopped, self._set_for_ms = True, -inf
+        self._pause_check_ms = inf
+        if self._busy_time is not None:
+            self._busy_time.close()
         for timer in (self._timer, self._slice_timer):
             if timer is not None:
                 timer.cancel()

@@ -111,6 +111,19 @@ class Cluster:
         """Returns the processes of a host, in the order of their ports."""
         return [machine for machine in self.machines if machine.host == host]
 
+    def owners(self, bucket_label: str, key: bytes) -> list[Machine]:
+        """Returns the machines that own a key, in the order of its preference list."""
+        node = self.nodes[0]
+        bucket, topology = node.buckets.find(bucket_label), node.topology
+        assert bucket is not None
+        return [self.machine(topology.members[each].name) for each in topology.serving[bucket.slot_of(key)]]
+
+    def is_linked(self) -> bool:
+        """Returns whether all members run, and reach each other."""
+        nodes = self.nodes
+        are_up = len(nodes) == len(self.members) and all(a.peers.is_up(b.id) for a in nodes for b in nodes)
+        return are_up and not self.network.blocked
+
     def counted_by(self, operation: Operation, names: Iterable[str]) -> list[str]:
         """Those of these machines that the level of the operation counts."""
         return [name for name in names if operation.datacenter in ("", self.machine(name).datacenter)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Any, Protocol
 
 from ringwise.server.commands.table import TABLE
@@ -51,6 +52,8 @@ class Connection:
         self._unread: list[bytes] | None = None  # data that wait while the session does not read
         self._last_ms = 0.0  # when the last data for the client arrive
         self._session: Session | None = None
+        self._opened_ms = scheduler.now_ms
+        self._closed_ms = inf  # From then on, the node can find out that the client has closed.
         machine.connections.append(self)
         machine.input(self._accept)
 
@@ -65,6 +68,7 @@ class Connection:
     def close(self) -> None:
         if self._open:
             self._open = False
+            self._closed_ms = self._scheduler.now_ms + CLIENT_LATENCY_MS
             self._scheduler.after(CLIENT_LATENCY_MS, self._input, self._closed)
 
     # The node's end.
@@ -87,6 +91,8 @@ class Connection:
             resume_reading=self._resume,
             clients=machine.clients,
             address=f"client:{self._client.number}",
+            has_closed=lambda: self._closed_ms <= self._scheduler.now_ms,
+            opened_ms=self._opened_ms,
         )
 
     def _receive(self, data: bytes) -> None:
@@ -98,7 +104,7 @@ class Connection:
     def _serve(self, call: Callable[..., None], *arguments: Any) -> None:
         """Run a part of the session. Meanwhile the node knows which deletes may be its work."""
         node = self._machine.node
-        if self._session is not None and node is not None:
+        if node is not None:
             node.deletes = self._deletes
             try:
                 call(*arguments)

@@ -64,8 +64,8 @@ class JobSimulation(Simulation):
         """All keys have the same first owner, which gets what other nodes forward. Most faults hit that one."""
         rng, operations = self._rng, self.history.operations
         names = (f"{self._bucket}:queue:{number}".encode() for number in count())
-        first, *others = self._owners(next(names))
-        keys = (key for key in names if self._owners(key)[0] is first)
+        first, *others = self.cluster.owners(self._bucket, next(names))
+        keys = (key for key in names if self.cluster.owners(self._bucket, key)[0] is first)
         takes = {next(keys): words for words in (*rng.sample(list(POPS), QUEUES), *COUNTERS)}
         queues = {key: POPS[words] for key, words in takes.items() if words in POPS}
         self._ask(first, [(key, fill, "all") for key, (fill, _) in queues.items()])
@@ -102,17 +102,8 @@ class JobSimulation(Simulation):
         if failed := [each.describe() for each in client.operations if each.outcome != "ok"]:
             raise AssertionError(f"without a fault: {failed}")
 
-    def _owners(self, key: bytes) -> list[Machine]:
-        node = self.cluster.nodes[0]
-        bucket, topology = node.buckets.find(self._bucket), node.topology
-        assert bucket is not None
-        return [self.cluster.machine(topology.members[each].name) for each in topology.serving[bucket.slot_of(key)]]
-
     def _is_calm(self) -> bool:
-        nodes = self.cluster.nodes
-        are_up = len(nodes) == self.scenario.nodes and all(a.peers.is_up(b.id) for a in nodes for b in nodes)
-        are_answered = all(each.outcome != "open" for each in self.history.operations)
-        return are_up and are_answered and not self.cluster.network.blocked
+        return self.cluster.is_linked() and all(each.outcome != "open" for each in self.history.operations)
 
     def _was_away(self, operation: Operation) -> bool:
         return any(name == operation.node and first <= operation.began_ms < last for name, first, last in self._away)

@@ -85,6 +85,7 @@ class LockstepCluster(ABC, Generic[S]):
         for other in self.nodes:
             if other is not dead:
                 self.cut(dead, other)
+                other.note_stopped(dead.id)
                 for pair in ((dead.id, other.id), (other.id, dead.id)):
                     del self.links[pair], self.back[pair]
         del self.nodes[number], self.stores[number], self.by_id[dead.id]

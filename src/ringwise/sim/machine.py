@@ -261,6 +261,9 @@ class Machine:
                 self.node is not None
             ):  # its timers tell no delay, so a short pause stands for one that no timeout outlasts
                 self.node.now.note_pause()
+                now_ms = self.world.scheduler.now_ms
+                if self.node.note_gap(now_ms, now_ms - self._paused_ms) and self._turn_open:
+                    self._tell_time()
             outputs, self._delayed_outputs = self._delayed_outputs, []
             inputs, self._delayed_inputs = self._delayed_inputs, []
             for call, arguments in outputs:
@@ -303,10 +306,13 @@ class Machine:
         """Begin a turn, if none is open."""
         if not self._turn_open:
             self._turn_open = True
-            self._node.begin(self._wall_ms(), self.world.scheduler.now_ms)
-            self._whole_ms = int(self.world.scheduler.now_ms)
+            self._tell_time()
             self.later(self._turn_ms, self._end_turn)
         self._node.advance(self.world.scheduler.now_ms - self._whole_ms)
+
+    def _tell_time(self) -> None:
+        self._node.begin(self._wall_ms(), self.world.scheduler.now_ms)
+        self._whole_ms = int(self.world.scheduler.now_ms)
 
     def connect(self, client: Client, kind: type[Session] = Session) -> Connection:
         return Connection(self, self.world.scheduler, client, kind)
@@ -542,8 +548,16 @@ class Machine:
     def connected(self, end: LinkEnd) -> None:
         self.input(self._send_hello, end)
 
-    def dial_failed(self, name: str) -> None:
+    def dial_failed(self, name: str, is_refused: bool = False) -> None:
+        if is_refused:
+            self.input(self._note_stopped, name)
         self.input(self._dial_later, name)
+
+    def _note_stopped(self, name: str) -> None:
+        node = self._node
+        for member in list(node.topology.members.values()):
+            if self._at(member.host, member.peer_port).name == name:
+                node.note_stopped(member.id)
 
     def received(self, end: LinkEnd, messages: list[Message]) -> None:
         self.input(self._receive, end, messages)

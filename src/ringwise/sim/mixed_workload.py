@@ -91,7 +91,15 @@ class Pipeline:
             history.append(operation)
         self.operations = history[self.number :]
         lines = [[SCRIPTS.get(word, word) for word in request.encode().split()] for request in requests]
-        machine.connect(self).send(b"".join(encode_command(*line) for line in lines))
+        self._connection = machine.connect(self)
+        self._connection.send(b"".join(encode_command(*line) for line in lines))
+
+    def give_up(self, closes: bool) -> None:
+        """Stops waiting for replies. If its close is lost on the way, the connection stays open."""
+        self._then = lambda: None
+        self.disconnected(self._connection, "no answer in time")
+        if closes:
+            self._connection.close()
 
     def received(self, connection: Connection, data: bytes) -> None:
         self._replies.feed(data)

@@ -226,9 +226,11 @@ class Nemesis:
         machine.start()
 
     def _pause(self) -> Fault:
-        machine = self._any()
+        yield from self.pause(self._any(), self._between(100, 6_000))
+
+    def pause(self, machine: Machine, duration_ms: float) -> Fault:
         machine.pause()
-        yield f"{machine.name} is paused", self._between(100, 6_000)
+        yield f"{machine.name} is paused", duration_ms
         machine.resume()
 
     def _strike(self, machine: Machine, kind: str) -> Fault:
@@ -252,8 +254,10 @@ class Nemesis:
     # Disks.
 
     def _slow_disk(self) -> Fault:
-        machine = self._any()
-        usual_ms, machine.work_ms = machine.work_ms, self._rng.choice((30.0, 200.0, 1_500.0))
+        yield from self.slow_down_disk(self._any(), self._rng.choice((30.0, 200.0, 1_500.0)))
+
+    def slow_down_disk(self, machine: Machine, work_ms: float) -> Fault:
+        usual_ms, machine.work_ms = machine.work_ms, work_ms
         yield f"the disk of {machine.name} takes {machine.work_ms:.0f} ms", self._between(1_000, 8_000)
         machine.work_ms = usual_ms
 
@@ -358,6 +362,16 @@ class Nemesis:
         directions = {pair for a in some for b in others for pair in ((a, b), (b, a))}
         yield from self._block(directions, f"partition: {' '.join(some)} | {' '.join(others)}")
 
+    def drift_apart(self, some: Sequence[Machine], duration_ms: float) -> Fault:
+        """Cut these machines off. At first, they still get requests, whose answers are lost."""
+        names = [each.name for each in some]
+        others = [each.name for each in self._machines if each not in some]
+        self._network.block({*product(names, others)})
+        yield f"nothing that {' '.join(names)} send to the others arrives", self._between(50, 300)
+        yield from self._block(
+            {*product(others, names)}, f"partition: {' '.join(names)} | {' '.join(others)}", duration_ms
+        )
+
     def _one_way(self) -> Fault:
         machine = self._any()
         others = [other.name for other in self._machines if other is not machine]
@@ -378,7 +392,9 @@ class Nemesis:
             yield "the partition begins to heal", 0.0
 
     def _break(self) -> Fault:
-        first, second = self._rng.sample(self._machines, 2)
+        yield from self.break_links(*self._rng.sample(self._machines, 2))
+
+    def break_links(self, first: Machine, second: Machine) -> Fault:
         for _ in range(self._rng.choice((1, 1, 5))):
             self._network.break_between(first.name, second.name)
             yield f"the links between {first.name} and {second.name} break", self._between(5, 500)

@@ -17,19 +17,13 @@ async function nodeRedis() {
   return [client, () => client.masters.map(async (node) => (await client.nodeClient(node)).scanIterator())];
 }
 
-// When its slot map changes, node-redis closes connections with requests under way. A SET among these may take effect after a
-// later one, so a read may return its value. Each entry is `key=value`.
-const unacknowledged = new Set();
-
 // Several requests at a time, as in a web server.
 async function use(client, value, keys) {
   const work = async () => {
     for (let key; (key = keys.pop()); ) {
-      const concurrent = new Set(unacknowledged.add(`${key}=${value}`));
       await client.set(key, value);
-      unacknowledged.delete(`${key}=${value}`);
-      const found = `${key}=${await client.get(key)}`;
-      if (!concurrent.has(found)) return `wrong ${found} after ${value}`;
+      const found = await client.get(key);
+      if (found !== value) return `wrong ${key}=${found} after ${value}`;
     }
   };
   return (await Promise.all([work(), work(), work(), work()])).find(Boolean) ?? "ok";

@@ -96,11 +96,11 @@ def test_a_pipeline_keeps_its_order_when_the_first_owner_nearby_dies(scene, leve
     assert scene.command("e>", "RW.AT strong GET k") == ["e< 6"]
 
 
-@pytest.mark.parametrize("fault", ["crash a", "disk a failed"])
-def test_it_also_takes_back_a_write_without_a_receipt(scene, fault):
+@pytest.mark.parametrize(("fault", "reply", "left"), [("crash a", "-UNKNOWN", "nil"), ("disk a failed", "OK", "1")])
+def test_it_takes_back_a_write_without_a_receipt_only_if_that_was_refused(scene, fault, reply, left):
     turn_events_on(scene)
     scene.do_hold("b>a")
     assert scene.command("b>", "RW.AT one SET k 1") == []
     replies = scene.command(*fault.split()) + scene.command("deliver")
-    assert replies + scene.command("tick", 2 * TIMEOUT_MS) == ["b< OK"]
-    assert scene.command("e>", "RW.AT strong GET k") == ["e< 1"]
+    assert replies + scene.command("tick", 2 * TIMEOUT_MS) == [f"b< {reply}"]
+    assert scene.command("e>", "RW.AT strong GET k") == [f"e< {left}"]

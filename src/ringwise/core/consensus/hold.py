@@ -24,7 +24,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.intents import Intent
 from ringwise.core.consensus.roll_call import Roll, RollCalls
 from ringwise.core.consistency import Level
-from ringwise.core.errors import Busy, Failure
+from ringwise.core.errors import Failure
 from ringwise.core.leases.granter import IN_REGISTER
 from ringwise.core.leases.holder import Claim, Reserving
 from ringwise.core.operations.group import Outcome, WideStep
@@ -69,10 +69,9 @@ class Waiting(Struct, eq=False):
         else:
             self.sink.failed(self.index, outcome)
 
-    def check_not_taken_over(self) -> None:
-        """Raises Busy for one of the `PLAIN_WRITES` that another owner may have repeated (R1)."""
-        if self.sink.may_be_taken_over(self.index):
-            raise Busy("the write has waited too long for its key, nothing was done; try again")
+    def is_abandoned(self) -> bool:
+        """Returns whether the step may write, and its client may have given it up (R22). HOT"""
+        return self.sink.is_abandoned(self.index) and not self.step.only_reads
 
     def refuse(self, failure: Failure) -> None:
         """Its read or its write has failed. A step that was refused stays so."""

@@ -175,6 +175,9 @@ class _Read(Shown):
     def is_forwarded(self) -> bool:
         return False
 
+    def is_abandoned(self, index: int) -> bool:
+        return False
+
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         if is_outline(after):  # another node has run the step
             self._read(index)

@@ -22,7 +22,7 @@ from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.strings.large_string import LargeString
-from ringwise.core.errors import Busy, Cause, Failure, Interrupted, Refused
+from ringwise.core.errors import Abandoned, Busy, Cause, Failure, Interrupted, Refused
 from ringwise.core.fibers import Future, Work, current, wait, wait_for_each
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.operations.draft import Draft
@@ -38,7 +38,7 @@ from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.long_change import too_much
 from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
-from ringwise.core.operations.table import COMMANDS, MISTAKES, PLAIN_WRITES, Step, failure_of
+from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 from ringwise.core.store.shared_state import SharedState
 
@@ -248,6 +248,12 @@ class ReadSet(Drafts):
         self.is_confirmed = False
         if fiber.waits != waits:
             self.note_expiries()
+            self.is_outdated |= self._has_run_abandoned_step()
+
+    def _has_run_abandoned_step(self) -> bool:
+        """R22: a step that has waited during its run may have read its client's next write. The next run refuses it."""
+        ran = zip(self._hold.running, self.outcomes, strict=False)
+        return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
     def adopt(self, key: bytes, record: bytes, draft: Draft) -> None:
         """Takes over the run of a short cut on this node's `record`, and the outcomes that it has left in the steps."""
@@ -281,13 +287,13 @@ class ReadSet(Drafts):
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
         """A step on one key needs no undo, so successive increments or pushes still become one change (B5). HOT"""
+        if waiting.is_abandoned():
+            return Abandoned()
         try:
             if isinstance(step, WideStep):
                 return self._run_wide(step)
             draft = self.open(waiting.key, not step.only_reads)
             before = draft.whole() if self._marks or step.name != COMMANDS else b""
-            if step.name in PLAIN_WRITES:
-                waiting.check_not_taken_over()
             outcome = step.run(draft) or (before, draft.whole())
             if self._marks and draft.whole() is not before:
                 mark(draft)

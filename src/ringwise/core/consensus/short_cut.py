@@ -11,11 +11,11 @@ from ringwise.core.consensus.hold import Hold, Holds
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.consensus.read_set import CHANGES_BYTES_MAX
 from ringwise.core.consensus.step_records import size_of_change
-from ringwise.core.errors import Failure, Interrupted
+from ringwise.core.errors import Abandoned, Failure, Interrupted
 from ringwise.core.fibers import Fiber
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach
-from ringwise.core.operations.table import COMMANDS, MISTAKES, PLAIN_WRITES, failure_of
+from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 
@@ -40,8 +40,8 @@ class ShortCut(NodeProtocol):
         for each in hold.running:
             before = b"" if each.step.name == COMMANDS else draft.whole()
             try:
-                if each.step.name in PLAIN_WRITES:
-                    each.check_not_taken_over()
+                if each.is_abandoned():
+                    raise Abandoned
                 each.outcome = each.step.run(draft) or (before, draft.whole())
             except Failure as failure:
                 each.outcome = failure

@@ -85,13 +85,8 @@ class Announcement(Sink):
     def is_forwarded(self) -> bool:
         return self._sink.is_forwarded()
 
-    def may_be_taken_over(self, index: int) -> bool:
-        return self._sink.may_be_taken_over(index)
-
-    def takes_back(self, index: int) -> bool:
-        if is_taken := self._sink.takes_back(index):
-            self._publisher.drop(self)
-        return is_taken
+    def is_abandoned(self, index: int) -> bool:
+        return self._sink.is_abandoned(index)
 
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)

@@ -107,7 +107,7 @@ class EventRoutes(NodeProtocol):
             self._writes.write(key, write, level, sink, index, bucket)
             return
         slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
-        again = partial(self._write, key, write, level, sink, index, bucket)
+        again = partial(resume_write, sink, index, self._write, key, write, level, sink, index, bucket)
         if self._order.held_back and self._order.follows_held(key, bucket, again):
             return
         if not self._is_for_another(key, bucket):
@@ -148,7 +148,7 @@ class EventRoutes(NodeProtocol):
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """This node has taken the place of the first owner, and another one may be repeating what it had sent there. In a
+        """This node has taken the place of the first owner, and operations that it has forwarded may still be under way. In a
         grouped bucket, the connection holds its later commands back (R19)."""
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])

@@ -68,5 +68,9 @@ class Request:
     def lost(self, peer: NodeId) -> None:
         """The peer will not answer: the link broke, or the request was not sent in time."""
 
+    def not_sent(self, peer: NodeId) -> None:
+        """The request has waited for room at the peer, and will not leave this node."""
+        self.lost(peer)
+
     def forgotten(self, peer: NodeId) -> None:
         """The peer was silent for two deadlines, so its answer is no longer awaited."""

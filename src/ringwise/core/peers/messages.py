@@ -191,10 +191,10 @@ class ForwardedWrite(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
     key: bytes
     level: bytes
-    stamp: int  # the same if it is forwarded again, which shows that it is the same write (R1)
+    stamp: int  # of the sender, when it took the write
     write: WriteSpec
-    blind: bool  # a plain SET: replaces all versions that its coordinator has, and may be forwarded again
-    again: bool = False  # another owner may have coordinated it before
+    blind: bool  # a plain SET: replaces all versions that its coordinator has
+    again: bool = False  # Only a node of 0.8.0 sets this, for a write that it has sent to another owner before (T6).
     bucket: int = 0
 
 
@@ -206,7 +206,7 @@ class ForwardedUpdate(msgspec.Struct, array_like=True, frozen=True, tag=2):
     operation: str
     arguments: list[bytes | int]
     stamp: int = 0  # of the receiving node, when the client sent it
-    again: bool = False  # another owner may have coordinated it before; only a delete is forwarded again
+    again: bool = False  # as in ForwardedWrite
     bucket: int = 0
     kind: str = ""  # for its key events (core/events/kinds.py)
 
@@ -219,6 +219,17 @@ class Forward(_Request, frozen=True, tag=6):
     stamp: int = 0  # the sender's greatest stamp then (V8)
     round: int = 1  # rises when the receiver has refused one as LATE
     is_resent: bool = False  # it was sent in an earlier round, too
+    wait_ms: int = 0  # The sender waits for at least so long after `wall_ms`. A node of 0.8.0 does not say (T6).
+    abandoned: list[int] = []  # The clients of the operations at these positions may have given up (R22).
+
+
+class StillWaiting(_Message, frozen=True, tag=210):
+    """Brings these fields of an unanswered Forward up to date (R22)."""
+
+    id: int
+    wall_ms: int
+    wait_ms: int
+    abandoned: list[int]
 
 
 class Outcome(msgspec.Struct, array_like=True, frozen=True):

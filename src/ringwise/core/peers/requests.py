@@ -264,8 +264,10 @@ class Peers:
         queued = [request for window in self._windows.pop(link.peer) for request in window.clear()]
         for key in [key for key in self._background if key[0] == link.peer]:
             del self._background[key]
-        for request in [*self._outstanding.pop(link.peer).values(), *queued]:
+        for request in self._outstanding.pop(link.peer).values():
             request.lost(link.peer)
+        for request in queued:
+            request.not_sent(link.peer)
 
     def _note_loss(self) -> None:
         self._lost_ms = self.now.now_ms
@@ -346,7 +348,7 @@ class Peers:
             for window in self._windows[peer]:
                 window.shorten_pause()
                 for request in window.clear() if peer in self._unavailable else ():
-                    request.lost(peer)
+                    request.not_sent(peer)
         standing = self._unavailable, self.quiet, {*filter(self.full, self._queues)}
         if standing != self._standing:
             self._standing = standing

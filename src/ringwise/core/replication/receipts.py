@@ -4,6 +4,8 @@
                              ├─ unknown ────▶ again, mostly to another owner ─▶ its outcome, or that in the receipt
                              └─ no majority ▶ at a sloppy level, the step without a receipt
 
+A step whose client has given up is not run again (R22). The next try only looks for its receipt, or leaves one with a refusal.
+
 Invariant: after an unknown outcome, the client gets only the outcome in a receipt, or UNKNOWN.
 """
 
@@ -16,12 +18,14 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.internal_keys import receipt_key
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
 from ringwise.core.operations.table import (
+    ABANDON,
     BUNDLE,
     COMMANDS,
     DECIDE,
@@ -116,6 +120,10 @@ class Receipts(NodeProtocol):
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
         return bool(topology.distances and owners) and topology.nearest[slot][0] != owners[0]
 
+    def without_effect(self, step: StepWithReceipt) -> StepWithReceipt:
+        """Returns a try that runs nothing, and has the same receipt. An owner of 0.8.0 can only run the step itself (T6)."""
+        return structs.replace(step, step=ABANDON) if self._topology.allows(Format.ABANDONED_WRITES) else step
+
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
 
@@ -144,6 +152,14 @@ class _Forwarded(Sink):
     _without_majority: Callable[[], None] | None
     _asks_later: Callable[[Callable[[], None]], bool]
     _repeats: int = 0
+    _only_asks: bool = False  # Its tries have no effect any more, so they go on although the client has given up.
+
+    def is_abandoned(self, index: int) -> bool:
+        return not self._only_asks and self._sink.is_abandoned(index)
+
+    def _try_again(self, index: int) -> None:
+        self._only_asks |= self._step.is_repeated and self._sink.is_abandoned(index)
+        self._forward(self._receipts.without_effect(self._step) if self._only_asks else self._step, self)
 
     def replied(self, index: int, reply: bytes) -> None:
         self._receipts.end(self)
@@ -161,10 +177,10 @@ class _Forwarded(Sink):
         has_waited = error.code in (QuorumNotReached.code, Busy.code) and self._without_majority and not self._repeats
         if (self._step.is_repeated or has_waited) and self._repeats < REPEATS_MAX:
             self._repeats += 1
-            self._forward(self._step, self)
+            self._try_again(index)
             return
         may_pass = self._step.is_repeated and error.code in _PASSING and error.cause != Cause.EMPTIED
-        if may_pass and self._asks_later(partial(self._forward, self._step, self)):
+        if may_pass and self._asks_later(partial(self._try_again, index)):
             return
         self._receipts.end(self)
         if self._step.is_repeated:

@@ -39,8 +39,8 @@ class Shown(Sink):
     def is_forwarded(self) -> bool:
         return self._sink.is_forwarded()
 
-    def may_be_taken_over(self, index: int) -> bool:
-        return self._sink.may_be_taken_over(index)
+    def is_abandoned(self, index: int) -> bool:
+        return self._sink.is_abandoned(index)
 
     def reads_at_length(self, index: int) -> None:
         self._sink.reads_at_length(index)

@@ -79,6 +79,10 @@ class LongSteps:
         """From when a deadline counts, for a wait in this slot that has begun then."""
         return max(began_ms, self._now.now_ms if slot in self._running else self._busy_ms.get(slot, began_ms))
 
+    def any_since_ms(self, began_ms: float) -> float:
+        """Returns the same as `since_ms`, for a wait in any slot."""
+        return self._now.now_ms if self._running else max([began_ms, *self._busy_ms.values()])
+
     def receive(self, _link: Link, message: BusySlots) -> None:
         self._busy_ms.update(dict.fromkeys(message.slots, self._now.now_ms))
         self._timer.at(self._forget_ms)

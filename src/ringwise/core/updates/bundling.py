@@ -101,6 +101,10 @@ class _Sent(Sink):
     bucket: Bucket
     steps: list[Waiting]
 
+    def is_abandoned(self, index: int) -> bool:
+        """One abandoned command makes the owner refuse the bundle. The others then run at this node."""
+        return any(each.sink.is_abandoned(each.index) for each in self.steps)
+
     def replied(self, index: int, reply: bytes) -> None:
         replies = decode_replies(reply)
         for each, its in zip(self.steps, replies, strict=False):

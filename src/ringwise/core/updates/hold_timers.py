@@ -9,7 +9,6 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.hold import RELEASED, RESERVING, Hold, Waiting
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Busy, NoMajority, QuorumNotReached
-from ringwise.core.operations.table import DELETE
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -74,12 +73,8 @@ class HoldTimers(NodeProtocol):
         return self._deadline_ms(slot, waiting) <= self._now.now_ms
 
     def _deadline_ms(self, slot: int, waiting: Waiting) -> float:
-        """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
-        may have given it to another owner (R1)."""
-        if waiting.step.name == DELETE.name and waiting.sink.is_forwarded():
-            since_ms, timeout_ms = waiting.arrived_ms, float(self._config.request_timeout_ms)
-        else:
-            since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms
+        """A slow node waits longer (B3), and so does a step behind a long one (B6)."""
+        since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms
         # The holder may have renewed its reservation after this step arrived, and then stopped.
         if waiting.was_queued and not waiting.sink.is_forwarded():
             since_ms = max(since_ms, waiting.arrived_ms + timeout_ms)

@@ -9,6 +9,8 @@ while its commands run. It waits for one at its own node, and holds no lock or f
 So one kind of command takes at most half of the places, and one key a third. The number of places follows the time that
 requests take, as a congestion window does.
 
+It also watches whether the clients of these requests wait for their replies (patience.py).
+
 Invariant: only a request whose client has closed its connection is dropped.
 """
 
@@ -18,6 +20,7 @@ from collections import OrderedDict
 from itertools import islice, takewhile
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
+from ringwise.server.connection.patience import WAITING_MS, Patience
 from ringwise.server.node_interface import Node
 
 Counted = TypeVar("Counted")
@@ -50,6 +53,9 @@ class Work(Protocol):
 
 
 class Applicant(Protocol):
+    @property
+    def patience(self) -> Patience: ...
+
     def label(self) -> Label:
         """Describes what it runs, or is about to run."""
 
@@ -93,6 +99,7 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0  # So many holders have ended since the last adjustment.
         self._adjusts = False
         self.dropped_total = self._admitted_total = 0
+        node.peers.timers.add(self._watch_clients)
 
     def enter(self, applicant: Applicant) -> bool:
         """Returns whether it has got a place. If not, it waits for `admit` or `drop`."""
@@ -150,6 +157,14 @@ class AdmissionControl:
         if applicant in self.waiting:
             self._dequeue(applicant)
             self._count_drop()
+
+    def _watch_clients(self) -> float:
+        """Runs all the time, so that no request has to set a timer."""
+        for holder, work in self.holders.items():
+            holder.patience.watch(work.began_ms)
+        for applicant, waiting in self.waiting.items():
+            applicant.patience.watch(waiting.since_ms)
+        return self._now.now_ms + WAITING_MS
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
         """Without a key, it returns whether there is room for any."""

@@ -16,7 +16,9 @@ from ringwise.wire.resp import Request
 
 # So much is read behind a request that waits for a place, so that the node notices if its client leaves.
 READ_AHEAD_BYTES = 16 * 1024
-DROPPED = error("TRYAGAIN this node is overloaded, and the client has closed its connection; nothing was done")
+DROPPED = error(
+    "TRYAGAIN this node is overloaded or has had to wait, and the client has closed its connection; nothing was done"
+)
 
 
 class Admitted(Pipeline):
@@ -100,6 +102,7 @@ class Admitted(Pipeline):
 
     def admit(self) -> None:
         self._was_admitted = True
+        self.patience.end_wait()
         self._resume_later()
 
     def drop(self) -> None:

@@ -68,7 +68,7 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         lines = [each.line for each in islice(due, COMMANDS_MAX)]
         if len(lines) > 1 and (step := shared_step(client, table, lines, 0)):
             client.order.updating.update(first.keys)
-            step.begin(partial(self._end_shared, client, table, [*islice(queue, step.count)]))
+            step.begin(first.batch.began_ms, partial(self._end_shared, client, table, [*islice(queue, step.count)]))
             return
         self._remove(first)
         table.run(client, first.line, client.level, first.batch, first.index, client.order)

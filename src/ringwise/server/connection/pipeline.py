@@ -58,7 +58,7 @@ class Pipeline(ReplyQueue):
         ):
             self._put_back(requests, batch, index)
             self._updating.add(ALL_KEYS)
-            step.begin(partial(self._end_shared, step, batch.began_ms))
+            step.begin(batch.began_ms, partial(self._end_shared, step, batch.began_ms))
             return False
         if follows and self._must_wait(table.role_in(line), batch, index):
             if keys := keys_to_queue(self, table, line):
@@ -94,6 +94,8 @@ class Pipeline(ReplyQueue):
         """Takes the first command of the backlog, if it is a write that waits only for earlier ones of its own keys."""
         line = self._backlog[0]
         if ALL_KEYS in self._updating or self.unanswered or self.topics or self.queue is not None:
+            return False
+        if self.patience.has_left or self.patience.may_bring_old_requests:
             return False
         keys = keys_to_queue(self, self._table, line)
         if not keys or any(key in self._reading or (HASHTAG in key and tag_of(key) in self._updating) for key in keys):

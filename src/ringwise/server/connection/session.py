@@ -11,6 +11,8 @@ A command waits if it could overtake an earlier one (pipeline.py), if the *windo
 client does not read, or while the node has no place for it (admitted.py). What the client sends next then stays in the backlog,
 and its socket is not read. Most waits end with a reply, so `flush` resumes the backlog; it does so through `later`, in a
 turn of its own.
+
+The connection ends at the first write that its client may have given up (R22, patience.py).
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from ringwise.server.commands.admin.monitor import show_to_monitors
 from ringwise.server.connection.admitted import Admitted
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.command_queue import CommandQueue
+from ringwise.server.connection.patience import Patience
 from ringwise.server.connection.reply_batch import ReplyBatch, Unheard
 from ringwise.server.connection.reply_queue import WINDOW_MAX, WINDOW_MIN
 from ringwise.server.errors import printable
@@ -87,7 +90,9 @@ class Session(Admitted):
     `write` and `close` act on the connection: close after everything written is sent, `abort` at once. `later` runs a callback as
     an input of a coming turn, which tells the node the time before and ends afterwards. The shell calls `receive`, `flush`
     (through the node's `dirty`), `pause_writing` and `resume_writing` as the client reads too slowly and catches up, and
-    `closed`. `unsent_bytes` tells how much of what was written still waits for the client.
+    `closed`. `unsent_bytes` tells how much of what was written still waits for the client, and `has_closed` whether the
+    client has closed, even if its last requests are unread. The connection may have existed since `opened_ms`, which is the
+    present time by default.
     """
 
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
@@ -115,6 +120,7 @@ class Session(Admitted):
         "now",
         "null",
         "order",
+        "patience",
         "protocol",
         "queue",
         "rights",
@@ -139,8 +145,12 @@ class Session(Admitted):
         local_address: str = "",
         abort: Callable[[], None] | None = None,
         unsent_bytes: Callable[[], int] = lambda: 0,
+        has_closed: Callable[[], bool] = lambda: False,
+        opened_ms: float | None = None,
     ) -> None:
         self._table = table
+        opened_ms = node.now.now_ms if opened_ms is None else opened_ms
+        self.patience = Patience(node, opened_ms, has_closed)
         super().__init__(node, clients, address, local_address, later, abort or close)
         config = node.config
         self._value_max = config.value_bytes_max
@@ -226,9 +236,12 @@ class Session(Admitted):
     def flush(self) -> None:
         """Writes the replies that are ready and have nothing unanswered before them."""
         self.is_dirty = False
+        patience = self.patience
+        patience.answered_ms = self.now.now_ms
+        if patience.is_waiting:
+            patience.end_wait()
         if self.gone:
             if self._last_batch is None or None not in self._last_batch.replies:
-                self.is_dirty = True  # never again in node.dirty
                 self.leave_place()
             return
         batches = self._batches
@@ -250,7 +263,7 @@ class Session(Admitted):
         if not batches:
             if self._admission.is_counting:
                 self._end_work()
-            else:
+            elif not self._updating:  # A shared step has no batch until it ends.
                 self._holders.pop(self, None)
         if data:
             self._write(data)
@@ -297,7 +310,6 @@ class Session(Admitted):
         self._backlog.clear()
         self._large.clear()
         self.closing = self.gone = True
-        self.is_dirty |= self._last_batch is None
         if self.blocked is not None:
             self.blocked.end()
         if self._queued:
@@ -307,6 +319,9 @@ class Session(Admitted):
 
     def _run(self, requests: list[Request]) -> None:
         """Hands commands to the node, in order, until one has to wait; the rest goes (back) to the backlog."""
+        is_doubtful = self.patience.has_left or self.now.now_ms < self.now.old_input_until_ms
+        if is_doubtful and not (requests := self._before_abandoned_write(requests)):
+            return
         count = len(requests)
         batch = _new(ReplyBatch)  # HOT: without the call of its `__init__`
         batch.client, batch.requests = self, requests
@@ -367,6 +382,30 @@ class Session(Admitted):
         self.clients.commands_total += index
         self.node.bucket.requests += index
         self.last_active_ms, self.last_command, self.last_argument = self.now.wall_ms, name, key
+
+    def _before_abandoned_write(self, requests: list[Request]) -> list[Request]:
+        """Returns the requests before the first write that the client may have given up. The others go to the backlog.
+
+        If that write is the first request, the connection ends. A client that is still there takes this for a restart.
+        """
+        if not (self.patience.has_left or self.patience.may_bring_old_requests):
+            return requests
+        count = next((at for at, line in enumerate(requests) if self._may_write(line)), len(requests))
+        self._backlog.extendleft(reversed(requests[count:]))
+        if not count and self.patience.has_left:
+            self.drop()
+        elif not count:
+            self.clients.reset_after_pause += 1
+            self.closing = True
+            self._backlog.clear()
+            self._new_batch().fill(0, b"")  # The connection closes after the earlier replies.
+        return requests[:count]
+
+    def _may_write(self, line: Request) -> bool:
+        command, _ = self._table.innermost(line)
+        if command is not None and command.name == "exec" and self.queue is not None:
+            return any(map(self._may_write, self.queue.commands))
+        return command is not None and "write" in command.flags
 
     def _mute_first(self, requests: list[Request], batch: ReplyBatch) -> None:
         """For CLIENT REPLY: the batch keeps one command, and drops its reply. Confirmations of subscriptions are no replies."""

@@ -19,7 +19,16 @@ from math import inf
 
 from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, QuorumNotReached, TooLate, UnknownOutcome
+from ringwise.core.errors import (
+    WHOLE_OR_NOT,
+    Abandoned,
+    Busy,
+    Failure,
+    OverLimit,
+    QuorumNotReached,
+    TooLate,
+    UnknownOutcome,
+)
 from ringwise.core.fibers import Future, wait
 from ringwise.core.operations.group import Aborted, NoStep, OutOfReach
 from ringwise.core.slices import paced, paced_if_many
@@ -232,11 +241,13 @@ class _Transaction:
             return False
         if failure.code == QuorumNotReached.code:
             return self._node.peers.has_just_lost_link
-        return failure.code == Busy.code and not isinstance(failure, TooSlow)
+        return failure.code == Busy.code and not isinstance(failure, TooSlow | Abandoned)
 
     def _try(self, attempt: Attempt) -> list[Result]:
         try:
             used, results = self._view.at_length(self._prepare, attempt)
+            if used.written and any(each.view.is_abandoned(0) for each in self._members):
+                raise Abandoned
             attempt.commit(used.written)
         except Exception:
             attempt.end()

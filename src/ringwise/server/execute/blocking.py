@@ -161,6 +161,10 @@ class Blocked(ReplyBatch):
     def bucket(self) -> Bucket:
         return self.client.node.bucket
 
+    def is_abandoned(self, index: int) -> bool:
+        """A try always runs to its end. If the client has left by then, `fill` puts back what the try has taken."""
+        return False
+
     def roles(self) -> Sequence[str]:
         wait = self._wait_for
         return [wait.kind.entry] * len(self.keys) if wait.wanted is None else wait.wanted()

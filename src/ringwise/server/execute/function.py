@@ -101,9 +101,6 @@ class Function:
         """It may read any key of its bucket, beside those that the line names."""
         return False
 
-    def is_blind(self, values: Sequence[Any]) -> bool:
-        return False
-
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:
         return False
 

@@ -44,6 +44,9 @@ class Gather(Collector):
             self.call.client.crash(error)
         del self._done, self._failed  # which may keep this object
 
+    def is_abandoned(self, index: int) -> bool:
+        return self.call.is_abandoned(0)
+
     def may_hold_on(self) -> bool:
         return self.call.may_hold_on()
 

@@ -249,7 +249,7 @@ class PlanFunction(Function):
 
     step_if: When = never  # all of it is one step on its first key
     long_if: When = never  # it is on one key, and goes in parts unless it is in a MULTI
-    blind_if: When = never  # it sets or deletes without a look, so a second owner may repeat it (R1)
+    blind_if: When = never  # it sets or deletes without a look
     apart_if: When = (
         never  # it cannot be part of a step: it uses another bucket, or makes siblings. This gets the view, too
     )
@@ -331,9 +331,6 @@ class PlanFunction(Function):
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return (self.reads or self.stores) and not self.step_if(*values)
-
-    def is_blind(self, values: Sequence[Any]) -> bool:
-        return self.blind_if(*values) and not self.step_if(*values)
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:
         return self.apart_if(view, *values)

@@ -96,13 +96,16 @@ class SharedStep(Sink):
         is_beside = not self._client.level.linearizable and node.bucket.group_of(key) == node.bucket.group_of(first)
         return 0 < len(key) <= node.config.key_bytes_max and (key == first or is_beside)
 
-    def begin(self, done: Callable[[list[bytes] | None], None]) -> None:
-        """`done` gets the replies, or None if the step was refused."""
+    def begin(self, began_ms: float, done: Callable[[list[bytes] | None], None]) -> None:
+        """Its first command was taken up at `began_ms`. `done` gets the replies, or None if the step was refused."""
         client, node, key = self._client, self._client.node, next(iter(self._keys))
         self._done = done
+        self._began_ms = began_ms
         if self.crosses:
             head = client, node, self._table, self._commands[0], self._lines[0], client.level
-            PlanView.of(Call(*head, ReplyBatch(client, 1), 0, Order())).start(self._run_across)
+            batch = ReplyBatch(client, 1)
+            batch.began_ms = began_ms
+            PlanView.of(Call(*head, batch, 0, Order())).start(self._run_across)
             return
         level = level_to_write(node, key, client.level) if self._commands[0].is_script else client.level
         for each in self._keys:
@@ -125,6 +128,9 @@ class SharedStep(Sink):
         else:
             self._end(result.replies)
         return ANSWERED
+
+    def is_abandoned(self, index: int) -> bool:
+        return self._client.patience.has_given_up(self._began_ms)
 
     def replied(self, index: int, reply: bytes) -> None:
         self._end(result_of(reply).replies if reply[0] == PACKED else None)

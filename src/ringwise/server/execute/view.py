@@ -151,6 +151,9 @@ class View(Struct, eq=False):
         """Until this command ends, it keeps away the others that exclude each other on this key. Unless it `lasts`, that
         ends after a request timeout."""
 
+    def insist(self) -> None:
+        """Lets the rest of a move run even if its client gives up (R22), because its first half has been written."""
+
     def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
         """A step of one operation that replies (core/operations/table.py)."""
         return self.apply(key, operation, *given)

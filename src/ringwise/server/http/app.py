@@ -108,10 +108,10 @@ class App:
         request = Request(method, path, query_of(query), headers, key, bucket)
         return Match(request, *methods[method], _body_limit(request, self._operations.node.config))
 
-    async def answer(self, match: Match, rights: Rights) -> Answer:
+    async def answer(self, match: Match, rights: Rights, has_given_up: Callable[[], bool] = lambda: False) -> Answer:
         """The answer to a request of a user. Its body, if it has one, has been read."""
         try:
-            operations = self._operations.for_request(match.request.bucket, rights)
+            operations = self._operations.for_request(match.request.bucket, rights, has_given_up)
             check_parameters(match.request, match.route.parameters)
             answer = await match.handler(operations, match.request)
             if operations.sloppy:

@@ -152,6 +152,9 @@ class _Usual(Struct, Sink):
         else:
             self.call.fail(error)
 
+    def is_abandoned(self, index: int) -> bool:
+        return self.call.is_abandoned(0)
+
     def hold_back_others(self) -> None:
         self.call.hold_back_others()
 

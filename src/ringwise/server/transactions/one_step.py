@@ -185,7 +185,7 @@ class OneStep:
         if watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
             return None  # it may have come and gone without a trace (V8)
         is_lone = len(lines) == self._groups == 1 and not (watch or grouped)
-        if is_lone and (needs.is_blind if self._writes else needs.reads):
+        if is_lone and needs.reads and not self._writes:
             return self._run_alone(view, keys[0])
         return self._run_step(view, keys, level)
 
@@ -258,7 +258,7 @@ class OneStep:
         return self._replies if result.fingerprints == watched else None
 
     def _run_alone(self, view: PlanView, key: bytes) -> Known:
-        """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
+        """Runs one read with messages. Unlike a step, it does not wait for an owner that hangs."""
         call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
         leave = exclude_publishers(view, key, exclusion_for(call, level))
         reply = view.outcome(
@@ -291,7 +291,7 @@ class OneStep:
 class _Needs:
     """What the commands declare, together."""
 
-    is_conditional = reads = is_blind = is_apart = False
+    is_conditional = reads = is_apart = False
 
     def __init__(self, call: Call, commands: list[tuple[Function, Request]], level: Level) -> None:
         self.level = level
@@ -313,7 +313,6 @@ class _Needs:
                 self.names.update(names)
             self.is_conditional |= function.conditional_if(*values)
             self.reads |= function.reads_first(values)
-            self.is_blind |= function.is_blind(values)
             self.is_apart |= function.is_apart(view, values)
             try:
                 self.level = function.needs_level(view, values[0], self.level) if function.needs_level else self.level

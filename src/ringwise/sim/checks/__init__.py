@@ -5,7 +5,7 @@ Reads and writes (`operations`):
     lost       an acknowledged write is part of what `all` reads at the end (V1)
     copies     when a write is acknowledged, as many machines have stored it as its level asks for (R2)
     ghost      a refused write was not applied
-    twice      an operation is coordinated once. Only a blind write may be sent to a second owner (R1), or written again (V5)
+    twice      an operation is coordinated once (R1). Only a version that covers it may write it again (V5)
     dots       no dot names two writes (V2), and stamps grow (V1). The witness notices this when it happens
     siblings   reads show exactly the concurrent versions, and a write with a context replaces exactly what that has seen (V1)
     converged  after a read at `all`, the owners have the same record
@@ -33,6 +33,10 @@ Mixed histories:
 Histories of workers:
 
     given, taken          no job is given twice, or lost with another node (`jobs`)
+
+Histories of impatient clients:
+
+    late                  a write that its client has given up hides no later one (`late_writes`)
 
 The cluster, mostly when all faults are over:
 
@@ -72,8 +76,7 @@ What the checks let pass, but for those of mixed histories (`last_write`):
 * If the tombstone of a `DEL` cannot be told from others, any tombstone from its time on counts. Reason: unlike a value, it
   does not name its command.
 * Collected tombstones count as seen, and may be missing. Reason: all owners had them (V8).
-* A blind write may be stored twice, and so may an increment of a session. Reason: it is sent to a second owner if the first
-  one dies (R1), or repeated by its client (V9).
+* An increment of a session may be stored twice. Reason: its client repeats it (V9).
 * A version that replaced a `SET` before the reply counts in its place. Reason: the two are concurrent (V5).
 * The order of a pipeline is not checked in the first two seconds, or while frames are reordered. A read may show a later
   write if another client uses the key, or a merge function runs. Reason: the cluster still forms; TCP keeps the order; a

@@ -53,7 +53,7 @@ class KeyHistory:
         return Violation(check, self.key, text, operations)
 
     def versions_of(self, operation: Operation) -> list[Version]:
-        """The versions that an operation wrote: several if its coordinator wrote it again (V5), or another owner did (R1)."""
+        """The versions that an operation wrote: several if its coordinator wrote it again (V5)."""
         if operation.kind in READS:
             return []
         if operation.kind == "delete":
@@ -186,10 +186,8 @@ def _check_context(key: KeyHistory, put: Operation, version: Version) -> Iterato
 
 def _check_coordinators(key: KeyHistory, operation: Operation, written: list[Version]) -> Iterator[Violation]:
     """twice"""
-    blind = operation.kind == "set" or (operation.kind == "put" and not operation.context)
     for first, second in combinations((each for each in written if not each.is_draft), 2):
-        concurrent = not first.saw(second.dot) and not second.saw(first.dot)
-        if concurrent and (first.node == second.node or not blind):
+        if not first.saw(second.dot) and not second.saw(first.dot):
             text = f"{operation} was written as {show_dot(first.dot)} and as {show_dot(second.dot)}"
             yield key.violation("twice", text, operation)
 

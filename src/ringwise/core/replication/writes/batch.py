@@ -43,8 +43,8 @@ class IssuedWrite(NamedTuple):
 
     record: bytes
     blind: bool  # a plain SET: it replaces all that its coordinator had
+    is_abandoned: Callable[[], bool] = lambda: False  # This asks its sink (R22).
     has_ended_locally: bool = False  # with a majority of its own data centre alone
-    may_be_taken_over: Callable[[], bool] | None = None  # This asks the sink of a forwarded write (R1).
 
 
 class AnswerCounter(Protocol):
@@ -155,8 +155,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         """The write of a value in a row, if it has one."""
         _, rkey, _, record, sink, index = self.rows[position]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
-            ask = partial(sink.may_be_taken_over, index) if sink.is_forwarded() else None
-            yield (rkey, dot), IssuedWrite(record, self.blind, may_be_taken_over=ask)
+            yield (rkey, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:

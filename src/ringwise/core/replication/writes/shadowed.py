@@ -13,8 +13,7 @@ data centre. A stamp does not tell which, so a SET that needs other data centres
 An update may have found the SET before W owners have acknowledged it. A second write would then take effect again, so the
 coordinator first waits for the updates that are under way (`WriteQuorum._note_contest`).
 
-A forwarded SET that another owner may have taken over is never raised (R1). Its client may have its reply, so the greater stamp
-may be that of a later write.
+An abandoned SET is never raised (R22), because the greater stamp may be that of its client's next write.
 """
 
 from __future__ import annotations
@@ -91,7 +90,7 @@ class ShadowedWrites(NodeProtocol):
             is_alive = any(each.stamp == greater_stamp for each in versions.values(head_of(latest)))
             if may_be_earlier and not is_alive and self._is_replaced(batch, position):
                 self._lost(batch, position, Failure("an update has replaced it, together with a write that hid it"))
-            elif self._now.now_ms > batch.started_ms + self._timeout_ms:  # R1: another owner may have got it by now
+            elif self._now.now_ms > batch.started_ms + self._timeout_ms:
                 self._lost(batch, position, Failure("another write hides it, and updates have held the key too long"))
             else:
                 self._loaded(batch, position)
@@ -125,7 +124,7 @@ class ShadowedWrites(NodeProtocol):
         version = versions.newest(record)
         assert version is not None
         context = versions.context_of_version(record, version)
-        may_be_taken_over = sink.may_be_taken_over(index)
+        is_abandoned = sink.is_abandoned(index)
         # A fallback node may have handed its copy over, and have no record any more.
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
             find_write = partial(self._find_write, batch, rkey)
@@ -140,9 +139,9 @@ class ShadowedWrites(NodeProtocol):
                 )
                 return
             version = replacement
-            may_be_taken_over = bool(issued and issued.may_be_taken_over and issued.may_be_taken_over())
+            is_abandoned = issued is not None and issued.is_abandoned()
             context = versions.context_with_version(context, version, local_record)
-        if may_be_taken_over:
+        if is_abandoned:
             self._fail(batch, position, Failure("another write hides it, and may have come later"))
             return
         self._clock.follow(greater_stamp, self._now.wall_ms)

@@ -206,7 +206,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
 def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Value:
     """Removes all keys of the selected bucket, or of each, at once. ASYNC or SYNC, their space is freed in the background."""
     call.hold_back_others()
-    wait(call.node.flush_all if of_all else call.node.flush)
+    wait(partial(call.node.flush_all if of_all else call.node.flush, is_abandoned=partial(call.is_abandoned, 0)))
     return DONE
 
 

@@ -113,6 +113,7 @@ def _move(
     while end:
         position, element = end
         copy = view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
+        view.insist()
         with after_writes(1, "of 2 keys were written"):
             dropped = _drop(view, source, position, element)
             if dropped is True:

@@ -129,5 +129,6 @@ def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
         return is_present
     before, after = view.send(source, sets.set_remove, member)
     if before != after:
+        view.insist()
         view.send(target, sets.set_add, view.collection_bytes_max, member)
     return int(before != after)

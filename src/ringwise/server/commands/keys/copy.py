@@ -102,6 +102,7 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
     if not isinstance(view, PlanView):
         view.delete([source])
         return True
+    view.insist()
     renaming = Renaming(view, shown.content_type, source, target, to, (view.visible(source) or shown).expiry_ms)
     if size:
         with after_writes(1, "of 2 keys were written"):

@@ -1,4 +1,4 @@
-"""R1: a second owner has acknowledged a forwarded SET or DEL, while the first owner lives and still works on it."""
+"""R22: a node has given up a forwarded write, while the owner lives and still works on it."""
 
 import pytest
 from msgspec import structs
@@ -13,11 +13,8 @@ pytestmark = [
     pytest.mark.parametrize("level", [QUORUM, STRONG], ids=["quorum", "strong"]),
     pytest.mark.parametrize("reason", ["a broken link", "a one-sided reset", "silence"]),
 ]
-LATER = {"set": (), "increment": (b"5",), "append": (b"x", 100), "delete": ()}
-AFTER = {
-    "set": {"set": b"7", "increment": b"6", "append": b"1x", "delete": None},
-    "delete": {"set": b"7", "increment": b"5", "append": b"x", "delete": None},
-}
+FIRST = {"set": (), "delete": (), "append": (b"x", 100), "increment": (b"5",)}
+LATER = {"set": b"7", "delete": None}
 
 
 class SlowOwner(Cluster):
@@ -71,7 +68,7 @@ class SlowOwner(Cluster):
         if command == "set":
             self.sender.put(b"k", b"1", self.level, self.heard, 0)
         else:
-            self.sender.update(b"k", command, (), self.level, self.heard, 0)
+            self.sender.update(b"k", command, FIRST[command], self.level, self.heard, 0)
         self.run()
         self.wait(0.9 if reason == "silence" else 0)
         self.slow = []
@@ -88,11 +85,12 @@ class SlowOwner(Cluster):
         return self.outcome(0)
 
     def write_after_its_reply(self, later, reason):
-        assert self.give_up_first_owner(reason) in ("stored", "updated")
+        assert self.give_up_first_owner(reason) == "failed"
+        assert error(self.heard, 0).code == "UNKNOWN"
         if later == "set":
             self.others[0].put(b"k", b"7", self.level, self.heard, 1)
         else:
-            self.others[0].update(b"k", later, LATER[later], self.level, self.heard, 1)
+            self.others[0].update(b"k", later, (), self.level, self.heard, 1)
         assert self.outcome(1) in ("stored", "updated")
 
     def last_value(self):
@@ -104,10 +102,10 @@ class SlowOwner(Cluster):
         return value(self.heard, 2)
 
 
-@pytest.mark.parametrize("command", AFTER)
+@pytest.mark.parametrize("command", FIRST)
 @pytest.mark.parametrize("later", LATER)
 @pytest.mark.parametrize("follows_own_set", [False, True])
-@pytest.mark.parametrize("lead_ms", [0, 5000])
+@pytest.mark.parametrize("lead_ms", [0, 300])
 def test_it_hides_no_later_write_after_a_wait_for_other_owners(level, command, reason, later, follows_own_set, lead_ms):
     cluster = SlowOwner(level, lead_ms)
     cluster.forward(command, reason)
@@ -116,8 +114,8 @@ def test_it_hides_no_later_write_after_a_wait_for_other_owners(level, command, r
         cluster.first.put(b"k", b"0", level, cluster.heard, 9)
     cluster.write_after_its_reply(later, reason)
     # The first owner's own SET is concurrent with the others, so it may come last unless the forwarded one has replaced it.
-    concurrent = [b"0"] if follows_own_set and command == "delete" else []
-    assert cluster.last_value() in (AFTER[command][later], *concurrent)
+    concurrent = [b"0"] if follows_own_set and command != "set" else []
+    assert cluster.last_value() in (LATER[later], *concurrent)
 
 
 @pytest.mark.parametrize("later", LATER)
@@ -130,10 +128,10 @@ def test_a_set_of_a_guarded_key_hides_no_later_write(level, reason, later):
     cluster.run()
     guarded.remove([rkey])
     cluster.write_after_its_reply(later, reason)
-    assert cluster.last_value() == AFTER["set"][later]
+    assert cluster.last_value() == LATER[later]
 
 
-@pytest.mark.parametrize("command", AFTER)
+@pytest.mark.parametrize("command", FIRST)
 @pytest.mark.parametrize("later", LATER)
 def test_a_write_with_key_events_hides_no_later_write(level, reason, command, later, monkeypatch):
     document_of = nodes.document_of
@@ -143,10 +141,10 @@ def test_a_write_with_key_events_hides_no_later_write(level, reason, command, la
     cluster.delay_frames_between_owners()
     assert cluster.first.bucket.has_events
     cluster.write_after_its_reply(later, reason)
-    assert cluster.last_value() == AFTER[command][later]
+    assert cluster.last_value() == LATER[later]
 
 
-@pytest.mark.parametrize("command", AFTER)
+@pytest.mark.parametrize("command", ["set", "delete"])
 def test_a_slow_write_succeeds_if_it_is_not_given_up_after_all(level, reason, command):
     cluster = SlowOwner(level)
     cluster.forward(command, reason)
@@ -163,7 +161,7 @@ def test_a_set_replaces_no_later_write_after_a_wait_for_the_disk(level, reason, 
     cluster.make_key_cold()
     cluster.write_after_its_reply(later, reason)
     cluster.first.store.loaded()
-    assert cluster.last_value() == AFTER["set"][later]
+    assert cluster.last_value() == LATER[later]
 
 
 @pytest.mark.parametrize("later", LATER)
@@ -177,64 +175,41 @@ def test_a_set_replaces_no_later_write_if_a_proxy_closes_both_links_of_the_sende
     cluster.close_end(sender, cluster.links[sender.id, first.id])
     cluster.write_after_its_reply(later, "silence")
     first.store.loaded()
-    assert cluster.last_value() == AFTER["set"][later]
+    assert cluster.last_value() == LATER[later]
 
 
-def test_a_deletion_that_holds_its_key_and_waits_for_the_disk_is_given_up_by_both_owners(level, reason):
+@pytest.mark.parametrize("command", FIRST)
+def test_a_write_that_waits_for_the_disk_is_dropped(level, reason, command):
     cluster = SlowOwner(level)
-    cluster.forward("delete", reason)
+    cluster.forward(command, reason)
     cluster.make_key_cold()
     assert cluster.give_up_first_owner(reason) == "failed"
-    assert error(cluster.heard, 0).reply().startswith("UNKNOWN")
+    cluster.run()
     cluster.first.store.loaded()
     assert cluster.last_value() == b"100"
 
 
-def test_an_owner_is_replaced_only_after_its_deadline(level, reason):
+def test_an_owner_that_may_be_at_work_is_given_up_only_after_its_deadline(level, reason):
     cluster = SlowOwner(level)
     sent_ms = cluster.now_ms
     cluster.forward("set", reason)
     cluster.make_key_cold()
-    assert cluster.give_up_first_owner(reason) == "stored"
+    assert cluster.give_up_first_owner(reason) == "failed"
     timeouts = (cluster.now_ms - sent_ms) / cluster.config.request_timeout_ms
     assert timeouts == pytest.approx(1.25, abs=0.05)
 
 
-def test_the_writes_of_a_pipeline_are_all_repeated_in_their_order(level, reason):
-    cluster = SlowOwner(level)
-    cluster.slow = [cluster.links[cluster.sender.id, cluster.first.id]]
-    cluster.sender.put(b"k", b"1", level, cluster.heard, 0)
-    cluster.wait(0.1)
-    cluster.sender.update(b"k", "delete", (), level, cluster.heard, 3)
-    cluster.sender.put(b"k", b"2", level, cluster.heard, 4)
-    assert [cluster.give_up_first_owner(reason), *map(cluster.outcome, (3, 4))] == ["stored", "updated", "stored"]
-    assert cluster.last_value() == b"2"
-    cluster.wait(2)
-    assert not any(node._shared.takeovers for node in cluster.nodes)
-
-
-@pytest.mark.parametrize("pause", [0, 0.1], ids=["one batch", "two batches"])
-def test_a_step_with_a_receipt_is_repeated_after_the_set_before_it(level, reason, pause):
-    cluster = SlowOwner(level)
-    cluster.slow = [cluster.links[cluster.sender.id, cluster.first.id]]
-    cluster.sender.put(b"k", b"1", level, cluster.heard, 0)
-    cluster.wait(pause)
-    cluster.sender.update(b"k", "take", (), level, cluster.heard, 1)
-    assert (cluster.give_up_first_owner(reason), cluster.outcome(1)) == ("stored", "updated")
-    assert cluster.last_value() is None
-
-
-@pytest.mark.parametrize("command", AFTER)
+@pytest.mark.parametrize("command", FIRST)
 @pytest.mark.parametrize("is_weak", [False, True], ids=["at its level", "at one"])
 def test_the_next_set_of_a_pipeline_stays_last_if_the_first_owner_is_back(level, reason, command, is_weak):
     cluster = SlowOwner(level := ONE if is_weak else level)
     sender, first = cluster.sender, cluster.first
     cluster.forward(command, reason)
-    cluster.links[sender.id, first.id].wire.clear()
-    cluster.delay_frames_between_owners()
-    cluster.break_links(reason)
+    cluster.make_key_cold()
+    cluster.give_up_first_owner(reason)
     cluster.connect(sender, first)
-    cluster.wait(0.3 if reason == "silence" else 1.2)
     sender.put(b"k", b"2", level, cluster.heard, 1)
-    assert cluster.outcome(0) in ("stored", "updated")
+    cluster.wait(0.1)
+    first.store.loaded()
+    assert cluster.outcome(1) == "stored"
     assert cluster.last_value() == b"2"

@@ -1,11 +1,11 @@
-"""A SET or DEL whose coordinator died, or is silent, is forwarded once more, and takes effect once (R1)."""
+"""A SET or DEL whose coordinator died, or is silent, has an unknown outcome, and is not sent again (R1)."""
 
 from __future__ import annotations
 
-from itertools import count, islice, permutations
-from math import inf
+from itertools import count, islice
 
 import pytest
+from msgspec import structs
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
 from tests.core.roles import parts
@@ -13,7 +13,7 @@ from tests.core.roles import parts
 from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.consistency import LINEARIZABLE, QUORUM, STRONG
+from ringwise.core.consistency import ALL, LINEARIZABLE, QUORUM, STRONG
 from ringwise.core.errors import Flushed, WritesStopped
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
@@ -37,11 +37,6 @@ def lose_owner(cluster: Cluster, sender: Node, owner: Node) -> None:
 def pass_deadline(cluster: Cluster) -> None:
     for _ in range(13):
         cluster.pass_time(cluster.config.request_timeout_ms / 10)
-
-
-def skip_deadline(sender: Node, owner: Node) -> None:
-    """Starts the repetitions at once, so that a test can order their frames among those of the first copy."""
-    sender.forwarding._lost_owners._go_on(owner.id, inf)
 
 
 def read(cluster: Cluster, heard: Heard, node: Node, number: int) -> bytes | None:
@@ -76,7 +71,7 @@ def test_a_set_that_was_applied_and_deleted_does_not_come_back() -> None:
     assert read(cluster, heard, c, 2) is None
 
 
-def test_a_set_that_was_applied_is_acknowledged_as_it_is() -> None:
+def test_a_set_that_was_applied_stays_as_it_is() -> None:
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     x.put(b"k", b"v", QUORUM, heard, 0)
@@ -85,27 +80,94 @@ def test_a_set_that_was_applied_is_acknowledged_as_it_is() -> None:
     cluster.run()
     before = heard.outcomes[1][1]
     lose_owner(cluster, x, a)
-    assert heard.outcomes[0][0] == "stored"
+    assert error(heard, 0).code == "UNKNOWN"
     c.get(b"k", STRONG, heard, 2)
     cluster.run()
     assert heard.outcomes[2][1] == before, "no second dot"
 
 
-def test_a_set_that_was_not_applied_is_written_by_the_next_owner() -> None:
+def send(node: Node, what: str, heard: Heard, index: int) -> None:
+    if what == "set":
+        node.put(b"k", b"old", QUORUM, heard, index)
+    else:
+        node.update(b"k", "delete", (), QUORUM, heard, index)
+
+
+@pytest.mark.parametrize("what", ["set", "delete"])
+def test_a_write_whose_owner_dies_ends_at_once_and_goes_to_no_other_owner(what) -> None:
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     c.put(b"k", b"before", QUORUM, heard, 0)
-    cluster.run()
     cluster.pass_time(10)
-    x.put(b"k", b"v", QUORUM, heard, 1)
+    send(x, what, heard, 1)
     cluster.step(x)
-    cluster.links[x.id, a.id].wire.clear()
-    lose_owner(cluster, x, a)
-    assert heard.outcomes[1][0] == "stored"
-    assert read(cluster, heard, c, 2) == b"v"
+    cluster.die(cluster.nodes.index(a))
+    assert error(heard, 1).code == "UNKNOWN"
+    pass_deadline(cluster)
+    assert read(cluster, heard, c, 2) == b"before"
 
 
-def test_a_deletion_that_is_forwarded_again_does_not_delete_a_later_value() -> None:
+def test_a_write_that_was_read_and_overwritten_beyond_a_partition_stays_below() -> None:
+    """The sender and the second owner form one side, and have not seen the first copy."""
+    cluster, heard = Cluster(5), Heard()
+    (a, b, c), (x, y) = parts(cluster)
+    a.put(b"k", b"before", ALL, heard, 0)
+    cluster.pass_time(10)
+    send(x, "set", heard, 1)
+    cluster.step(x)
+    cluster.carry(cluster.links[x.id, a.id])
+    pairs = [(near, far) for near in (x, y, b) for far in (a, c)]
+    for pair in pairs:
+        cluster.cut(*pair)
+    cluster.pass_time(10)
+    assert read(cluster, heard, c, 2) == b"old"
+    c.put(b"k", b"new", QUORUM, heard, 3)
+    for _ in range(3):
+        pass_deadline(cluster)
+    assert heard.outcomes[3][0] == "stored"
+    for near, far in pairs:
+        cluster.connect(near, far)
+        cluster.connect(far, near)
+    cluster.pass_time(10)
+    c.get(b"k", ALL, heard, 4)
+    cluster.run()
+    assert value(heard, 4) == b"new"
+
+
+@pytest.mark.parametrize("what", ["set", "delete"])
+def test_no_second_owner_can_stall_with_the_lease_of_a_repetition(what) -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, b, c), (x, _) = parts(cluster)
+    a.put(b"k", b"before", ALL, heard, 0)
+    cluster.pass_time(10)
+    send(x, what, heard, 1)
+    cluster.step(x)
+    cluster.die(cluster.nodes.index(a))
+    b.store.cold.add(b.bucket.row_key(b"k"))
+    pass_deadline(cluster)
+    assert not b.updates.groups, "the second owner has no step on the key"
+    c.put(b"k", b"new", QUORUM, heard, 2)
+    cluster.pass_time(10)
+    b.store.loaded()
+    pass_deadline(cluster)
+    assert read(cluster, heard, c, 3) == b"new"
+
+
+@pytest.mark.parametrize("what", ["set", "delete"])
+def test_a_repetition_from_the_release_before_is_not_applied(what) -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    c.put(b"k", b"before", QUORUM, heard, 0)
+    cluster.pass_time(10)
+    send(x, what, heard, 1)
+    batch = x.forwarding.open[a.id]
+    batch.operations[0] = structs.replace(batch.operations[0], again=True)
+    cluster.run()
+    assert error(heard, 1).code == "UNKNOWN"
+    assert read(cluster, heard, c, 2) == b"before"
+
+
+def test_a_deletion_whose_owner_is_lost_does_not_delete_a_later_value() -> None:
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     c.put(b"k", b"first", QUORUM, heard, 0)
@@ -132,34 +194,6 @@ def test_a_deletion_that_was_applied_does_not_deny_the_key_that_it_has_deleted()
     assert read(cluster, heard, c, 2) is None
 
 
-def test_a_deletion_that_was_applied_is_acknowledged_if_its_reply_has_no_count() -> None:
-    cluster, heard = Cluster(5), Heard()
-    (a, _, c), (x, _) = parts(cluster)
-    heard.needs_count = lambda: False
-    c.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.run()
-    x.update(b"k", "delete", (), QUORUM, heard, 1)
-    run_but_lose(cluster, a, x)
-    lose_owner(cluster, x, a)
-    assert heard.outcomes[1][0] == "updated"
-
-
-@pytest.mark.parametrize("existed", [False, True])
-def test_a_deletion_that_was_not_applied_gets_its_count_from_the_next_owner(existed) -> None:
-    cluster, heard = Cluster(5), Heard()
-    (a, _, c), (x, _) = parts(cluster)
-    if existed:
-        c.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.pass_time(10)
-    x.update(b"k", "delete", (), QUORUM, heard, 1)
-    cluster.step(x)
-    cluster.links[x.id, a.id].wire.clear()
-    lose_owner(cluster, x, a)
-    kind, (before, _) = heard.outcomes[1]
-    assert (kind, bool(before)) == ("updated", existed)
-    assert read(cluster, heard, c, 2) is None
-
-
 def pass_without(cluster: Cluster, frozen: Node, ms: int) -> None:
     """One process pauses, and its links stay up."""
     for _ in range(0, ms, 10):
@@ -178,7 +212,7 @@ def pass_without(cluster: Cluster, frozen: Node, ms: int) -> None:
 
 
 @pytest.mark.parametrize("what", ["set", "delete"])
-def test_another_owner_gets_the_write_if_one_is_frozen(what: str) -> None:
+def test_a_write_ends_at_its_deadline_if_its_owner_is_frozen(what: str) -> None:
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     c.put(b"k", b"before", QUORUM, heard, 9)
@@ -190,12 +224,14 @@ def test_another_owner_gets_the_write_if_one_is_frozen(what: str) -> None:
         x.update(b"k", "delete", (), QUORUM, heard, 0)
     cluster.step(x)
     cluster.links[x.id, a.id].wire.clear()
-    pass_without(cluster, a, 3000)
-    assert heard.outcomes[0][0] in ("stored", "updated")
+    pass_without(cluster, a, 1200)
+    assert 0 not in heard.outcomes
+    pass_without(cluster, a, 100)
+    assert error(heard, 0).code == "UNKNOWN"
 
 
 def test_a_forward_that_an_owner_finds_after_a_pause_overwrites_nothing() -> None:
-    """Another owner has applied the write meanwhile, and it was overwritten."""
+    """Its client has got UNKNOWN meanwhile, and has written the key again."""
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     cluster.pass_time(10)
@@ -204,7 +240,7 @@ def test_a_forward_that_an_owner_finds_after_a_pause_overwrites_nothing() -> Non
     waits = list(cluster.links[x.id, a.id].wire)
     cluster.links[x.id, a.id].wire.clear()
     pass_without(cluster, a, 3000)
-    assert heard.outcomes[0][0] == "stored"
+    assert error(heard, 0).code == "UNKNOWN"
     c.put(b"k", b"second", QUORUM, heard, 1)
     pass_without(cluster, a, 100)
     assert heard.outcomes[1][0] == "stored"
@@ -235,7 +271,7 @@ def test_a_write_that_two_owners_refuse_is_refused_for_their_reason() -> None:
 
 @pytest.mark.parametrize("skew_ms", [-20_000, 0, 20_000])
 def test_a_forward_that_was_late_on_its_way_is_refused_however_clocks_differ(skew_ms: int) -> None:
-    """Another owner has applied the write meanwhile. Then the key was deleted, and its tombstone collected."""
+    """Its client has got UNKNOWN meanwhile. Then the key was deleted, and its tombstone collected."""
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     cluster.begin = lambda node: node.begin(cluster.wall_ms + (skew_ms if node is x else 0), cluster.now_ms)
@@ -257,7 +293,7 @@ def test_a_forward_that_was_late_on_its_way_is_refused_however_clocks_differ(ske
             cluster.step(node)
         link.wire, back.wire = [], []
         cluster.deliver()
-    assert heard.outcomes[1][0] == "stored", "by another owner"
+    assert error(heard, 1).code == "UNKNOWN"
     c.update(b"k", "delete", (), QUORUM, heard, 2)
     cluster.run()
     for store in cluster.stores:
@@ -358,23 +394,19 @@ def test_an_update_that_its_sender_has_given_up_does_not_undo_a_later_logout(lev
     assert read(cluster, heard, c, 2) is None
 
 
-def test_a_write_is_repeated_after_the_deadline_of_its_owner_and_is_not_overtaken():
+def test_the_unsent_operations_of_a_lost_owner_keep_their_order():
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     x.put(b"k", b"1", QUORUM, heard, 0)
-    cluster.step(x)
     x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)
-    cluster.close_end(x, cluster.links[x.id, a.id])
+    cluster.cut(x, a)
     x.update(b"k", "append", (b"x", 100), QUORUM, heard, 3)
-    cluster.close_end(x, cluster.back[a.id, x.id])
-    cluster.run()
-    assert not heard.outcomes
-    pass_deadline(cluster)
-    assert [each[0] for each in heard.outcomes.values()] == ["stored", "updated", "updated"]
+    cluster.pass_time(10)
+    assert [heard.outcomes[index][0] for index in (0, 1, 3)] == ["stored", "updated", "updated"]
     assert read(cluster, heard, c, 2) == b"6x"
 
 
-def test_operations_on_other_keys_do_not_wait_for_the_deadline_of_a_lost_owner():
+def test_no_operation_waits_for_the_deadline_of_a_lost_owner():
     cluster, heard = Cluster(5), Heard()
     (a, *_), (x, _) = parts(cluster)
     cluster.pass_time(10)
@@ -387,65 +419,8 @@ def test_operations_on_other_keys_do_not_wait_for_the_deadline_of_a_lost_owner()
     cluster.die(cluster.nodes.index(a))
     x.put(later, b"1", QUORUM, heard, 3)
     cluster.pass_time(10)
-    assert {index: each[0] for index, each in heard.outcomes.items()} == {1: "updated", 2: "stored", 3: "stored"}
-    pass_deadline(cluster)
-    assert heard.outcomes[0][0] == "stored"
-
-
-@pytest.mark.parametrize("rounds", range(1, 8))
-@pytest.mark.parametrize("late_owner", [0, 1])
-def test_a_first_copy_that_arrives_during_the_repetition_is_not_written_again_above_an_increment(rounds, late_owner):
-    cluster, heard = Cluster(5), Heard()
-    (a, *others), (x, _) = parts(cluster)
-    cluster.pass_time(10)
-    x.put(b"k", b"1", QUORUM, heard, 0)
-    cluster.step(x)
-    cluster.deliver()
-    cluster.step(a)
-    link = cluster.links[a.id, others[late_owner].id]
-    x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)  # It is still unsent, so it travels with the repetition.
-    cluster.die(cluster.nodes.index(a))
-    skip_deadline(x, a)
-    for _ in range(rounds):
-        for node in cluster.nodes:
-            cluster.step(node)
-        cluster.deliver()
-    cluster.carry(link)
-    cluster.pass_time(10)
-    assert [heard.outcomes[index][0] for index in (0, 1)] == ["stored", "updated"]
-    assert read(cluster, heard, x, 2) == b"6"
-
-
-@pytest.mark.parametrize("lead_ms", [0, 200])
-def test_a_set_that_replaces_the_first_copy_during_the_repetition_stays(lead_ms):
-    cluster, heard = Cluster(5), Heard()
-    (a, b, c), (x, _) = parts(cluster)
-    cluster.begin = lambda node: node.begin(cluster.wall_ms + (lead_ms if node is b else 0), cluster.now_ms)
-    cluster.pass_time(10)
-
-    def turn_among(*nodes):
-        for pair in permutations([node.id for node in nodes], 2):
-            cluster.carry(cluster.links[pair])
-            cluster.carry(cluster.back[pair])
-        for node in nodes:
-            cluster.step(node)
-
-    x.put(b"k", b"1", STRONG, heard, 0)
-    cluster.step(x)
-    turn_among(x, a)
-    cluster.cut(x, a)
-    cluster.cut(a, b)
-    skip_deadline(x, a)
-    for _ in range(10):
-        if b.bucket.row_key(b"k") not in b.store.records:
-            turn_among(x, b, c)
-    assert b.bucket.row_key(b"k") in b.store.records
-    a.put(b"k", b"7", STRONG, heard, 1)
-    for _ in range(4):
-        turn_among(a, c)
-    assert heard.outcomes[1][0] == "stored"
-    cluster.pass_time(10)
-    assert read(cluster, heard, c, 2) == b"7"
+    outcomes = [heard.outcomes[index][0] for index in range(4)]
+    assert outcomes == ["failed", "updated", "stored", "stored"]
 
 
 @pytest.mark.parametrize("level", [QUORUM, STRONG])
@@ -460,5 +435,5 @@ def test_no_update_overtakes_a_set_whose_owner_has_become_late(level):
         pass_without(cluster, a, 10)
     x.update(b"k", "increment", (b"5",), level, heard, 1)
     pass_without(cluster, a, 2000)
-    assert [heard.outcomes[index][0] for index in (0, 1)] == ["stored", "updated"]
-    assert read(cluster, heard, c, 2) == b"6"
+    assert [(index, each[0]) for index, each in heard.outcomes.items()][-2:] == [(0, "failed"), (1, "updated")]
+    assert read(cluster, heard, c, 2) == b"5"

@@ -1,0 +1,159 @@
+"""A write that its client has given up hides no later one, and one whose client closes at once is not lost (R22)."""
+
+import http.client
+import socket
+import time
+from contextlib import ExitStack
+
+import pytest
+import redis
+from tests.cluster.conftest import Cluster, until
+from tests.server.fake import request
+
+LATER = {("SET", "new"): "new", ("DEL",): None}
+
+
+@pytest.fixture(scope="module")
+def five(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("five"), nodes=5) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(five):
+    """Each node is up for all others."""
+    clients = [five.client(node) for node in five.ports]
+    until(lambda: all(each.info("ringwise")["members_up"] == 5 for each in clients), "all members are up")
+    yield five
+    five.resume()
+    for each in clients:
+        each.close()
+
+
+def explained(client, key):
+    return client.execute_command("RW.EXPLAIN", key)["owners"]
+
+
+def keys_where(cluster, prefix, count, fits):
+    """Returns keys with the value "first" whose list of owners fits."""
+    with cluster.client(1) as client:
+        names = (f"{prefix}:{number}" for number in range(10_000))
+        found = (key for key in names if fits([int(each["node"][1:]) for each in explained(client, key)]))
+        keys = [next(found) for _ in range(count)]
+        for key in keys:
+            client.execute_command("RW.AT", "all", "SET", key, "first")
+    return keys
+
+
+def connect(cluster, node):
+    return socket.create_connection(("127.0.0.1", cluster.ports[node]), timeout=30)
+
+
+def write_again(cluster, node, keys):
+    """Returns what each key has to show."""
+    expected = {}
+    with cluster.client(node) as client:
+        for at, key in enumerate(keys):
+            (name, *arguments), expected[key] = [*LATER.items()][at % len(LATER)]
+            until(lambda: succeeds(client, name, key, *arguments), f"{key} is written")  # noqa: B023
+    return expected
+
+
+def succeeds(client, *words):
+    try:
+        client.execute_command(*words)
+    except redis.ResponseError:
+        return False
+    return True
+
+
+def shown(cluster, node, keys):
+    """Reads the keys through `node`, behind all that this node still had for them."""
+    with cluster.client(node) as client:
+        until(lambda: all(succeeds(client, "RW.AT", "all", "PERSIST", key) for key in keys), "all owners answer")
+        return {key: client.execute_command("RW.AT", "all", "GET", key) for key in keys}
+
+
+@pytest.mark.parametrize("is_owner", [True, False])
+def test_a_node_that_was_stopped_applies_nothing_that_came_meanwhile(cluster, is_owner):
+    keys = keys_where(cluster, f"node{is_owner}", 8, lambda owners: (1 in owners) == is_owner and owners[0] != 1)
+    web = http.client.HTTPConnection("127.0.0.1", cluster.ports[1] + 1000, timeout=30)
+    with ExitStack() as stack:
+        stack.callback(web.close)
+        reader, *connections = [stack.enter_context(connect(cluster, 1)) for _ in range(4)]
+        cluster.pause(1)
+        connections += [stack.enter_context(connect(cluster, 1)) for _ in range(3)]  # These wait to be accepted.
+        for connection, key in zip(connections, keys, strict=False):
+            connection.sendall(request("SET", key, "old"))
+        web.request("PUT", f"/api/v1/kv/{keys[-2]}", b"old")
+        reader.sendall(request("PING"))
+        time.sleep(2)
+        expected = write_again(cluster, 2, keys)
+        cluster.resume()
+        assert [each.recv(100) for each in connections] == [b""] * 6
+        with pytest.raises(ConnectionError):
+            web.getresponse()
+        assert reader.recv(100) == b"+PONG\r\n"
+    with cluster.client(1) as client:
+        assert client.set(keys[-1], "newer"), "a new connection may write at once"
+    assert shown(cluster, 1, keys) == expected | {keys[-1]: "newer"}
+
+
+def give_up_sets(cluster, node, keys):
+    """Sends a SET of each key on a connection of its own, and closes these after 0.3 s."""
+    with ExitStack() as stack:
+        for key in keys:
+            stack.enter_context(connect(cluster, node)).sendall(request("SET", key, "old"))
+        time.sleep(0.3)
+
+
+def set_new(cluster, node, keys):
+    with cluster.client(node) as client:
+        assert all(client.set(key, "new") for key in keys)
+
+
+def through_n3(owners):
+    return owners[0] == 3 and 4 not in owners and 5 in owners
+
+
+def test_a_write_whose_first_owner_was_stopped_is_dropped_if_its_client_has_closed(cluster):
+    keys = keys_where(cluster, "stopped", 4, through_n3)
+    cluster.pause(3)
+    give_up_sets(cluster, 4, keys)
+    set_new(cluster, 5, keys)
+    time.sleep(0.6)
+    cluster.resume()
+    assert shown(cluster, 4, keys) == dict.fromkeys(keys, "new")
+
+
+def test_no_write_waits_behind_one_whose_owner_was_killed(cluster):
+    keys = keys_where(cluster, "killed", 3, through_n3)
+    cluster.pause(3)
+    with connect(cluster, 4) as earlier, earlier.makefile("rb") as replies:
+        earlier.sendall(b"".join(request("SET", key, "earlier") for key in keys))
+        cluster.kill(3)
+        give_up_sets(cluster, 4, keys)
+        set_new(cluster, 5, keys)
+        outcomes = [replies.readline().split()[0] for _ in keys]
+    cluster.start_again(3)
+    assert shown(cluster, 4, keys) == dict.fromkeys(keys, "new")
+    assert set(outcomes) <= {b"-UNKNOWN", b"+OK"}
+
+
+@pytest.mark.parametrize(
+    ("count", "ending"), [(1, "close"), (1_500, "close"), (30_000, "close without replies"), (30_000, "shut down")]
+)
+def test_a_client_that_closes_at_once_loses_nothing(cluster, count, ending):
+    """If a reply meets a closed socket, the client's own system discards what it has not sent. So a long pipeline avoids that."""
+    name = f"{count}{ending[-1]}"
+    lines = [("INCR", name) if at % 10 == 0 else ("SET", f"{name}{at}", "v") for at in range(count)]
+    lines = [("CLIENT", "REPLY", "OFF")] * (ending == "close without replies") + lines
+    with connect(cluster, 1) as connection, cluster.client(2) as client:
+        connection.sendall(b"".join(request(*line) for line in lines))
+        if ending == "shut down":
+            connection.shutdown(socket.SHUT_WR)
+        else:
+            connection.close()
+        keys = [line[1] for line in lines if line[0] == "SET"] or [name]
+        until(lambda: client.get(name) == str(len(range(0, count, 10))) and client.exists(keys[-1]), "the last writes")
+        until(lambda: client.exists(*keys) == len(keys), "all writes")
