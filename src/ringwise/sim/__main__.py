@@ -11,6 +11,7 @@
     python -m ringwise.sim --races                     the same with only racing steps, and more faults that hit them
     python -m ringwise.sim --across                    the same, with steps across groups
     python -m ringwise.sim --queues                    200 seeds with workers, while one owner is cut off or killed
+    python -m ringwise.sim --impatient                 200 seeds with clients that give up, and write again through another node
     python -m ringwise.sim --copies                    200 seeds in which a disk is put back, cloned or moved
     python -m ringwise.sim --healing                   200 seeds in which the cluster heals without an operator
     python -m ringwise.sim --crash-points              a power failure at each durable step of changes of the members
@@ -35,6 +36,7 @@ from typing import TypeVar
 from ringwise.sim.copies import run_copies
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
 from ringwise.sim.healing import run_healing
+from ringwise.sim.impatient import run_impatient
 from ringwise.sim.jobs import run_jobs
 from ringwise.sim.mixed import run_across, run_mixed, run_races
 from ringwise.sim.notes import add_note, read_notes
@@ -66,6 +68,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--races", action="store_true", help="as --mixed, with only racing steps and more faults")
     parser.add_argument("--across", action="store_true", help="as --races, with steps across groups")
     parser.add_argument("--queues", action="store_true", help="workers take jobs while one owner is cut off or killed")
+    parser.add_argument("--impatient", action="store_true", help="clients give up, and write through another node")
     parser.add_argument("--copies", action="store_true", help="a disk is put back, cloned or moved")
     parser.add_argument("--healing", action="store_true", help="the cluster heals without an operator")
     parser.add_argument("--resume", type=Path, metavar="FILE", help="note each result here, and go on where it stopped")
@@ -77,6 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     history = partial(run, nodes=options.nodes, linearizable=options.linearizable, datacenters=options.datacenters)
     kinds = {
         "queues": run_jobs,
+        "impatient": run_impatient,
         "across": run_across,
         "races": run_races,
         "mixed": run_mixed,
