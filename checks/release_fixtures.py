@@ -23,6 +23,10 @@ cluster, that of one `serve --processes`. It has flushed and logged keys of ever
 From 0.7.0 on, the intents of the transfers lie in joint votes, and two more transfers have both keys in one such vote of n3.
 Keys of each type have expired while n4 was away, and are only remainders (V12). One of them hides an older value that n4 has.
 
+From 0.8.0 on, the directories have disk marks (T9), and keep a flush of bucket 14 (S13). `undone` has what that bucket answered
+before, and `flushed_s` the time of the flush by the nodes' clocks. The folder `incremental` has the objects of two incremental
+backups in S3, which share files. The second one has the data of `saved`.
+
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
 the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
 """
@@ -45,11 +49,12 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from harness import servers
+from harness import s3_server, servers
 from harness.servers import BenchmarkError, Node, until
 
 from checks import releases
 from checks.releases import (
+    EIGHTH,
     FIFTH,
     FOURTH,
     ROOT,
@@ -94,6 +99,7 @@ REMAINDERS = {
     "remainder:stream": [f"XADD @ * field {EXPIRED_VALUE}", "PEXPIRE @ 1"],
 }
 HIDING = next(iter(REMAINDERS))
+UNDONE_BUCKET, INCREMENTAL = "14", "incremental"
 
 # Python runs this when a node of the release starts. No signal from outside could hit the moment.
 _CRASH_POINT = """
@@ -186,7 +192,13 @@ def along(self, frame, go_on=Decision._along):  # The voter would store the chan
 
 Proposer._accept, Attempt.commit, Part.commit, Decision._along = accept, decide, store, along
 """
-_POINTS = {FOURTH: _CRASH_POINT, FIFTH: _CRASH_POINT + _HALTING_POINTS, SIXTH: _SIXTH_POINTS, SEVENTH: _SEVENTH_POINTS}
+_POINTS = {
+    FOURTH: _CRASH_POINT,
+    FIFTH: _CRASH_POINT + _HALTING_POINTS,
+    SIXTH: _SIXTH_POINTS,
+    SEVENTH: _SEVENTH_POINTS,
+    EIGHTH: _SEVENTH_POINTS,
+}
 
 
 def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) -> list[Node]:
@@ -314,6 +326,51 @@ def _leave_remainders(nodes: list[Node]) -> None:
     until(lambda: sum(info(node)["reclaimed_bytes"] for node in nodes) >= size, "the expired keys become remainders")
 
 
+def _back_up_incrementally(ringwise: list[str], directory: Path) -> None:
+    """Makes two backups in a mock of S3, and writes its objects into the directory."""
+    import boto3  # Both take long to import.
+    from botocore.config import Config
+    from moto.server import ThreadedMotoServer
+
+    bucket, server = s3_server.BUCKET, ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    server.start()
+    try:
+        variables = s3_server.variables_for(server.get_host_and_port()[1])
+        client = boto3.client(
+            "s3",
+            s3_server.REGION,
+            endpoint_url=variables["AWS_ENDPOINT_URL"],
+            aws_access_key_id=s3_server.KEY,
+            aws_secret_access_key=s3_server.SECRET,
+            config=Config(proxies={}),
+        )
+        client.create_bucket(Bucket=bucket)
+        command = [*ringwise, "backup", f"s3://{bucket}/{INCREMENTAL}", "--incremental", f"--port={PORT}"]
+        for _ in range(2):
+            subprocess.run(command, env=variables, check=True)
+        for each in client.list_objects_v2(Bucket=bucket)["Contents"]:
+            path = directory / each["Key"]
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(client.get_object(Bucket=bucket, Key=each["Key"])["Body"].read())
+    finally:
+        server.stop()
+
+
+def _keep_a_flush(nodes: list[Node]) -> dict[str, Any]:
+    """Returns `undone` and `flushed_s`, when all nodes have moved the flushed rows into a snapshot."""
+    run(PORT, releases.large_creations(UNDONE_BUCKET, LARGE, 200), "all")
+    undone = run(PORT, releases.large_reads(UNDONE_BUCKET, LARGE))
+    before = [{note.name for note in node.data.glob("flushed/**/*.note")} for node in nodes]
+    run(PORT, [f"{UNDONE_BUCKET} FLUSHDB"])
+    flushed_s = int(run(PORT, ["0 TIME"])["0 TIME"][0])
+
+    def is_saved(node: Node, earlier: set[str]) -> bool:
+        return any(note.name not in earlier for note in node.data.glob("flushed/*/*.note"))
+
+    until(lambda: all(map(is_saved, nodes, before)), "all nodes save the flush")
+    return {"undone": undone, "flushed_s": flushed_s}
+
+
 def _crash_amid_the_step(holder: Node) -> None:
     try:
         run(holder.port, _step(PENDING))
@@ -361,6 +418,9 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
         if since(THIRD, release):
             with (directory / "backup.tar").open("wb") as archive:
                 subprocess.run([*ringwise, "backup", "-", f"--port={PORT}"], stdout=archive, check=True)
+        if since(EIGHTH, release):
+            _back_up_incrementally(ringwise, directory)
+            answers |= _keep_a_flush(nodes)
     if since(FOURTH, release):
         answers["pending"] = _prepare_the_step()
     if since(FIFTH, release):

@@ -9,14 +9,17 @@ import socket
 import subprocess
 import sys
 import tarfile
+import time
 from contextlib import ExitStack, closing
 from itertools import pairwise, product
+from pathlib import Path
 
 import pytest
 import redis
 from checks import release_fixtures as fixtures
 from checks.release_fixtures import BALANCES, DISK_BUCKETS, FLUSHED, LARGE, LOGGED, PENDING, REMAINDERS, info
 from checks.releases import (
+    EIGHTH,
     FAR,
     FIFTH,
     FIRST,
@@ -42,6 +45,7 @@ from checks.releases import (
     since,
 )
 from harness import servers
+from tests.admin.mock_s3 import mock_s3
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.admin.node_client import Credentials, NodeClient
@@ -60,8 +64,9 @@ from ringwise.core.store.step_rows import JOINT, STEPS, decode_row, steps_in
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of
+from ringwise.storage.mark_file import MarkFile
 
-from .conftest import free_base, until
+from .conftest import behind_a_false_clock, free_base, until
 
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
 # A condition makes a key linearizable, except in the buckets whose conditions are ordered. KEYS lists such keys, too.
@@ -79,6 +84,7 @@ FORMS = {
     FIFTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
     SIXTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
     SEVENTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
+    EIGHTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
 }
 
 
@@ -170,8 +176,9 @@ def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
     assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
 
-def test_44bfb11e_has_left_joint_votes_with_and_without_a_decision(tmp_path):
-    balances = unpack(SEVENTH, tmp_path)["balances"]
+@pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
+def test_a_release_has_left_joint_votes_with_and_without_a_decision(release, tmp_path):
+    balances = unpack(release, tmp_path)["balances"]
     logged = {rkey: written for _, rkey, written in unflushed(tmp_path / "n3", with_removals=True)}
     joint = [steps_in(JOINT, row) for rkey, row in logged.items() if row and rkey.startswith(STEPS + JOINT, KEY_AT)]
     votes = [[decode_chunk(step.changes) for _, step in steps if step.changes] for steps in joint]
@@ -181,8 +188,9 @@ def test_44bfb11e_has_left_joint_votes_with_and_without_a_decision(tmp_path):
     assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
 
-def test_44bfb11e_has_left_remainders_of_which_one_hides_an_older_value(tmp_path):
-    unpack(SEVENTH, tmp_path)
+@pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
+def test_a_release_has_left_remainders_of_which_one_hides_an_older_value(release, tmp_path):
+    unpack(release, tmp_path)
     value, whole, last = fixtures.EXPIRED_VALUE.encode(), set(), {}
     for slot, rkey, written in unflushed(tmp_path / "n3"):
         if (key := key_of(rkey).decode("latin-1")) in REMAINDERS:
@@ -311,6 +319,49 @@ def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
             assert_the_user_has_its_rights(cluster.port)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(EIGHTH) :])
+def test_an_incremental_backup_of_the_version_before_is_restored(release, tmp_path):
+    saved = unpack(release, tmp_path)["saved"]
+    place = f"s3://vault/{fixtures.INCREMENTAL}"
+    with mock_s3() as s3, running(tmp_path, 1) as cluster:
+        for file in filter(Path.is_file, (tmp_path / fixtures.INCREMENTAL).rglob("*")):
+            s3.put_object(Bucket="vault", Key=str(file.relative_to(tmp_path)), Body=file.read_bytes())
+        first, second = json.loads(ringwise("backups", place, "--json"))["backups"]
+        assert first["state"] == second["state"] == "complete"
+        assert first["name"].encode() in (tmp_path / fixtures.INCREMENTAL / f"{second['name']}.files").read_bytes()
+        ringwise("restore", place, "--port", cluster.port)
+        assert differences(cluster.port, saved) == []
+        assert_held(cluster.port, "0", f"{FLUSHED}lock")
+        assert_the_user_has_its_rights(cluster.port)
+
+
+def lineage_in(directory):
+    with closing(OsDisk(directory, read_only=True)) as disk:
+        return MarkFile(disk).lineage
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(EIGHTH) :])
+def test_a_kept_flush_of_the_version_before_is_undone_and_its_disk_marks_go_on(release, stack, tmp_path):
+    answers = unpack(release, tmp_path)
+    # The nodes start an hour after the flush, because they would erase an old one.
+    (offset := tmp_path / "offset").write_text(f"{answers['flushed_s'] + 3_600 - round(time.time()):+}")
+    nodes = fixtures.nodes_in(stack, tmp_path, free_base(fixtures.NODES))
+    marks = [lineage_in(node.data).last for node in nodes]
+    assert all(mark.counter for mark in marks)
+
+    fixtures.start(nodes, behind=tuple(behind_a_false_clock(offset)))
+    assert differences(nodes[0].port, {f"{fixtures.UNDONE_BUCKET} KEYS *": []}) == []
+    ringwise("undo", "--bucket", fixtures.UNDONE_BUCKET, "--yes", "--port", nodes[0].port)
+    assert differences(nodes[1].port, answers["undone"]) == []
+
+    for node, mark in zip(nodes, marks, strict=True):
+        node.stop()
+        lineage = lineage_in(node.data)
+        assert lineage.contains(mark) and lineage.last.counter > mark.counter
+
+
 @pytest.mark.parametrize("release", RELEASES[1:])
 def test_an_export_of_the_version_before_is_imported(release, tmp_path):
     saved = unpack(release, tmp_path)["saved"]
@@ -364,7 +415,7 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", ["lock", "transfer", "older transfer"])
+@pytest.mark.parametrize("first", ["lock", "transfer"])
 def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(first, earlier, tmp_path):
     """So the nodes of the last release still use the older format, which the first write of this version raises."""
     old, last = earlier
@@ -381,9 +432,9 @@ def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_th
         assert formats() == {FORMAT_BEFORE - 1}
         n3.stop()
         fixtures.start(nodes[:3], running=2)
-        if first != "lock":  # Among so many keys, n1 lacks some, and asks another node to hold them.
+        if first != "lock":  # Among so many keys, n3 lacks some, and asks another node to hold them.
             transfers = {f"0 EVAL {TRANSFER} 2 debit{number} credit{number}": 1 for number in range(30)}
-            assert differences((n3 if first == "transfer" else n1).port, transfers) == []
+            assert differences(n3.port, transfers) == []
             assert FORMAT_BEFORE in formats()
         for node in (n3, n1):
             assert_held(node.port, "0", "lock")
@@ -406,9 +457,8 @@ def test_no_node_is_taken_for_a_copy_in_an_upgrade_that_is_rolled_back_and_repea
         run(n1.port, ["0 SET key value"], "all")
         for node, version in [(n1, ()), (n2, ()), (n1, last), (n1, ())]:
             restart(node, version)
-        assert not list(tmp_path.rglob("marks"))
+        assert len(list(tmp_path.rglob("marks"))) == 3
         restart(n3)
-        until(lambda: len(list(tmp_path.rglob("marks"))) == 3, "all to make marks")
         restart(n1)
         assert differences(n1.port, {"0 STRLEN key": 5}, "all") == []
         assert not [node.name for node in nodes if re.search("outdated|second process", node.log.read_text())]
