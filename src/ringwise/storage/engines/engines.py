@@ -293,10 +293,12 @@ def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
 
 def decode_journal(data: bytes, name: str) -> Iterator[tuple[bytes, bytes]]:
     """(storage key, record) of a journal. Raises EngineDamaged if a part is missing."""
+    offset = 0
     with suppress(msgspec.DecodeError):
         for number, entry in enumerate(read_entries(data, name)):
-            if entry.position != number:
+            if (entry.position, entry.offset) != (number, offset):
                 break
+            offset = entry.end_offset
             run = _decode_run(entry.payload)
             if not run:
                 return
