@@ -274,6 +274,23 @@ def test_a_damaged_log_is_kept_up_to_the_damage(machine):
     assert alone.values() == {**VALUES, "after": "recovery"}
 
 
+def test_a_log_from_which_a_sector_is_cut_out_is_damaged(machine):
+    alone = machine("alone", "--replicas", "1", "--sync", "batch")
+    alone.start()
+    with alone.client() as client:
+        for number in range(500):
+            client.set(f"key{number}", "x" * 100)
+    alone.end(signal.SIGKILL)
+    segment = max(alone.data.glob("commit-*.log"), key=lambda file: file.stat().st_size)
+    whole = segment.read_bytes()
+    segment.write_bytes(whole[:4096] + whole[4608:])
+    assert f"{segment.name} is damaged" in ringwise("check", alone.data, code=3)
+    assert "loses its writes since" in follow(alone.refusal(), f"recover --data-dir {alone.data}", "--yes")
+    alone.start()
+    with alone.client() as client:
+        assert client.exists("key0") and not client.exists("key499")
+
+
 def test_the_last_node_without_its_records_is_restored(machine, tmp_path):
     alone = machine("alone", "--replicas", "1")
     alone.start()

@@ -66,11 +66,11 @@ class LogMissing(DataLost):
 
 
 class LogDamaged(DataLost):
-    """The commit log is damaged in the middle. To cut it there would lose the synced writes behind the damage (S3)."""
+    """The commit log is damaged in the middle. To cut it there would lose the writes behind the damage (S3)."""
 
     def __init__(self, name: str, offset: int, position: int) -> None:
         super().__init__(
-            f"commit log file {name} is damaged at offset {offset} (position {position}), with synced writes behind it"
+            f"commit log file {name} is damaged at offset {offset} (position {position}), with later writes behind it"
         )
 
 

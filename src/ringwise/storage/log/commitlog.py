@@ -282,11 +282,17 @@ def read_log(
     for name in names:
         data = disk.read(name)
         sizes[name] = len(data)
-        for entry in read_entries(data, name):
-            if name not in starts and entry.offset and entry.position - entry.offset < end:
-                continue  # segments do not overlap, so this is a client's value inside the torn first entry
-            if gap is None and entry.position > flushed and entry.position != max(end, flushed):
-                gap = (name, valid_sizes.get(name, 0), max(end, flushed))
+        segment_start: int | None = None  # by the last valid entry of this file
+        for entry in read_entries(data, name, max(end, flushed)):
+            expected = max(end, flushed)
+            is_shifted = entry.segment_start < end if segment_start is None else entry.segment_start != segment_start
+            if is_shifted and entry.end <= expected:
+                continue  # The engine or the replay has it already.
+            is_misplaced = is_shifted and not end < flushed == entry.position  # A shift below `flushed` loses nothing.
+            if gap is None and (is_misplaced or entry.position > expected):
+                gap = (name, valid_sizes.get(name, 0), expected)
+                if is_misplaced and not gives_up:
+                    raise LogDamaged(*gap)
             if gap is not None:
                 if entry.synced > gap[2] and not gives_up:
                     raise LogDamaged(*gap)
@@ -301,6 +307,7 @@ def read_log(
                 replayed += 1
             starts.setdefault(name, entry.position)
             end, valid_sizes[name] = entry.end, entry.end_offset
+            segment_start = entry.segment_start
     torn_bytes = sum(sizes.values()) - sum(valid_sizes.values())
     result = Recovery(replayed, max(end, flushed), torn_bytes), list(starts.items())
     if not repair:

@@ -11,6 +11,10 @@ belongs, and which entries before it must exist. By that, a start judges a gap b
   durable when the power failed, so the start cuts it off. It may span two segments, because a new segment begins before
   the sync of the old one has ended.
 * Any other gap is *damage*: synced data are lost. The node does not start, and names file and offset.
+
+A power cut loses bytes, but moves none. So an entry whose position does not fit its offset is *shifted*: bytes before it were
+removed or inserted. That is damage, too, whether or not the entry was synced. The exception is a client's value that looks like
+an entry, and lies within a torn one (`_TornEntry`).
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ from ringwise.storage.errors import UnknownFormat
 
 MARK = b"RWL1"
 HEADER_BYTES = 32
+SECTOR_BYTES = 512  # A disk writes so much as a whole. What it has not written reads as zeros.
 COPIED_BYTES_MAX = 2_048  # to copy so little takes less time than to hash it in two parts
 _fields = Struct(">4sIQQ")
 
@@ -36,12 +41,35 @@ class Entry(NamedTuple):
     payload: bytes
 
     @property
+    def segment_start(self) -> int:
+        """Returns the position at which its segment begins, unless the entry is shifted."""
+        return self.position - self.offset
+
+    @property
     def end(self) -> int:
         return self.position + HEADER_BYTES + len(self.payload)
 
     @property
     def end_offset(self) -> int:
         return self.offset + HEADER_BYTES + len(self.payload)
+
+
+class _TornEntry(NamedTuple):
+    """Bytes that are no valid entry, but that a power cut may have left of one."""
+
+    offset: int
+    position: int
+    size: int | None  # It includes the header, and is None if the header is lost.
+
+    def may_hold(self, entry: Entry, file_bytes: int) -> bool:
+        """Returns whether a valid entry behind this one's offset is likely to be a client's value in its payload."""
+        removed_bytes = entry.segment_start - (self.position - self.offset)
+        if not removed_bytes or entry.end_offset == file_bytes:
+            return False
+        if self.size is None:
+            return removed_bytes > 0  # Otherwise the zeros were inserted, or the entry is too old to matter.
+        is_successor = entry.position == self.position + self.size
+        return entry.end_offset <= self.offset + self.size and not is_successor
 
 
 def header(payload: bytes, position: int, synced: int) -> bytes:
@@ -53,27 +81,42 @@ def header(payload: bytes, position: int, synced: int) -> bytes:
     return fields + checksum.digest()
 
 
-def read_entries(data: bytes, name: str) -> Iterator[Entry]:
-    """The valid entries of a segment, in order. Bytes between or behind them are skipped. Raises UnknownFormat."""
+def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
+    """Yields the valid entries of a segment in order, also shifted ones. Raises UnknownFormat.
+
+    Bytes between or behind them are skipped. `position` is the one that the first entry is expected to have, if it is torn.
+    """
     # If the entry is valid with our mark, a bit of the mark has flipped.
     if data.startswith(MARK[:3]) and MARK[3:] < data[3:4] <= b"9" and not _entry_at(MARK + data[4:], 0):
         raise UnknownFormat(f"commit log file {name}", data[3] - ord("0"), MARK[3] - ord("0"))
     offset = 0
-    start: int | None = None  # position of the segment
-    is_behind_gap = False
-    while offset >= 0:
+    while entry := _entry_at(data, offset) or _entry_behind_gap(data, offset, position):
+        yield entry
+        offset, position = entry.end_offset, entry.end
+
+
+def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:
+    """Returns the first valid entry behind an invalid one, which should have this offset and position."""
+    torn = _torn_entry_at(data, offset, position)
+    while (offset := data.find(MARK, offset + 1)) >= 0:
+        while torn is not None and torn.size is not None and torn.offset + torn.size <= offset:
+            torn = _torn_entry_at(data, torn.offset + torn.size, torn.position + torn.size)
         entry = _entry_at(data, offset)
-        # A client's value inside a torn entry can look like an entry, but its position does not fit its place.
-        if entry is None or (
-            is_behind_gap and (entry.position < offset or start not in (None, entry.position - offset))
-        ):
-            is_behind_gap = True
-            offset = data.find(MARK, offset + 1)
-        else:
-            if not offset:
-                start = entry.position
-            yield entry
-            offset = entry.end_offset
+        if entry is not None and (torn is None or not torn.may_hold(entry, len(data))):
+            return entry
+    return None
+
+
+def _torn_entry_at(data: bytes, offset: int, position: int) -> _TornEntry | None:
+    """Returns None unless the header there has the mark and this position, or lies in a sector that was not written."""
+    if offset + HEADER_BYTES > len(data):
+        return None
+    mark, length, its_position, _ = _fields.unpack_from(data, offset)
+    if (mark, its_position) == (MARK, position):
+        return _TornEntry(offset, position, HEADER_BYTES + length)
+    sectors = range(offset - offset % SECTOR_BYTES, offset + HEADER_BYTES, SECTOR_BYTES)
+    is_lost = any(not any(data[max(offset, start) : start + SECTOR_BYTES]) for start in sectors)
+    return _TornEntry(offset, position, None) if is_lost else None
 
 
 def _entry_at(data: bytes, offset: int) -> Entry | None:
