@@ -131,6 +131,9 @@ class ClusterStatus:
     critical_racks: list[dict[str, Any]] = field(default_factory=list)  # Each has `datacenter`, `rack` and `slots`.
     good_backup_s_ago: int | None = None  # The last backup with all writes began then. None: no member knows of one.
     complete_backup_s_ago: int | None = None
+    future_backup_s_ahead: int | None = (
+        None  # A member has noted a backup so far in the future, and gives no age for it.
+    )
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -161,7 +164,7 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
     if cluster.epoch:
         with suppress(NodeError):  # the version before this one does not know the command (T6)
             _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
-    for name in ("good_backup_s_ago", "complete_backup_s_ago"):
+    for name in ("good_backup_s_ago", "complete_backup_s_ago", "future_backup_s_ahead"):
         setattr(cluster, name, min((int(each[name]) for _, each in asked if each.get(name)), default=None))
     cluster.attention = _attention(cluster)
     return cluster, {member.id: its_info for member, its_info in asked}
