@@ -273,6 +273,9 @@ tests:
       - {series: 'ringwise_node_info{job="ringwise",instance="n2:8379",cluster="c",node="n2"}', values: '1+0x1700'}
       - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n1:8379",kind="good"}', values: '0+0x1700'}
       - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n2:8379",kind="good"}', values: '60+0x1700'}
+      # The clock of n3 is a year ahead.
+      - {series: 'ringwise_node_info{job="ringwise",instance="n3:8379",cluster="c",node="n3"}', values: '1+0x1700'}
+      - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n3:8379",kind="good"}', values: '31536000+0x1700'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 26h10m
@@ -288,6 +291,9 @@ tests:
       - {series: 'ringwise_node_info{job="ringwise",instance="n2:8379",cluster="c",node="n2"}', values: '1+0x1700'}
       - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n1:8379",kind="good"}', values: '0+0x1700'}
       - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n2:8379",kind="good"}', values: '0+0x1700'}
+      # The clock of n3 is a year ahead.
+      - {series: 'ringwise_node_info{job="ringwise",instance="n3:8379",cluster="c",node="n3"}', values: '1+0x1700'}
+      - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n3:8379",kind="good"}', values: '31536000+0x1700'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25h59m

@@ -182,10 +182,12 @@ groups:
             status` names the owners that it waits for. Start them.
 
       # The limit suits one backup a day. With a backup every ten minutes, an hour is better.
+      # In both alerts, a time that is more than five minutes in the future counts as none.
       - alert: RingwiseBackupOld
         expr: >-
           time() - max by (cluster) (
-          (ringwise_backup_timestamp_seconds{kind="good"} > 0) * on (job, instance) group_left (cluster) ringwise_node_info
+          (ringwise_backup_timestamp_seconds{kind="good"} > 0 <= time() + 300)
+          * on (job, instance) group_left (cluster) ringwise_node_info
           ) > 26 * 3600
         for: 15m
         labels: {severity: warning}
@@ -197,8 +199,10 @@ groups:
 
       - alert: RingwiseNoBackup
         expr: >-
-          max by (cluster) (ringwise_backup_timestamp_seconds{kind="good"} * on (job, instance) group_left (cluster) ringwise_node_info)
-          == 0
+          max by (cluster) (
+          ringwise_backup_timestamp_seconds{kind="good"} * (ringwise_backup_timestamp_seconds{kind="good"} <= bool time() + 300)
+          * on (job, instance) group_left (cluster) ringwise_node_info
+          ) == 0
         for: 26h
         labels: {severity: warning}
         annotations:

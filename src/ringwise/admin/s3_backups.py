@@ -9,7 +9,7 @@ An object appears only when its upload is complete. So a broken upload leaves no
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -21,6 +21,7 @@ from ringwise.core.cluster.document import Document
 from ringwise.storage.backups.backup import BACKUP_NAME
 from ringwise.storage.backups.backup_archive import first_snapshot, unpack
 from ringwise.storage.backups.catalog import SavedBackup, State
+from ringwise.storage.backups.dates import future_warnings, recency
 from ringwise.storage.backups.retention import Keep, outdated
 from ringwise.storage.errors import BackupUnusable
 
@@ -61,11 +62,16 @@ class S3Backups:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
 
     def chosen(self, *, partial: bool) -> SavedBackup:
-        """Returns the one that the URL names, or else the newest complete one. `partial`: the newest finished one."""
+        """Returns the one that the URL names, or else the newest complete one. `partial`: the newest finished one.
+
+        A backup from the future counts as older than all others.
+        """
         finished = [each for each in self.listed() if each.state != State.UNFINISHED and self.only in ("", each.key)]
         if not finished:
             raise StoreError(f"{self.store.url} has no backup {self.only}".strip())
-        chosen = max([each for each in finished if partial or each.state == State.COMPLETE] or finished)
+        finished.sort(key=lambda each: recency(each.name))
+        chosen = ([each for each in finished if partial or each.state == State.COMPLETE] or finished)[-1]
+        self._warn_of_dates(each for each in finished if each != chosen)  # The caller looks at the date of that one.
         if chosen != finished[-1]:
             self._warn(
                 f"taking {chosen.key}, the newest complete backup. The later {finished[-1].key} lacks some members: "
@@ -100,12 +106,17 @@ class S3Backups:
         for each in catalog:
             if each.fault:
                 self._warn(f"{each.place} stays, because its cluster is unknown: {each.fault}")
+        self._warn_of_dates(catalog)
         removed = outdated([each for each in catalog if each.is_of(document)], newest, keep)
         self.store.remove(
             [each.key if each.key.endswith(ARCHIVE) else each.name + incremental.LIST for each in removed]
         )
         incremental.sweep(self.store)
         return [each.name for each in removed]
+
+    def _warn_of_dates(self, backups: Iterable[SavedBackup]) -> None:
+        for warning in future_warnings(each.name for each in backups):
+            self._warn(warning)
 
     def _described(self, saved: SavedBackup) -> SavedBackup | None:
         """Returns None if it was removed since the listing."""

@@ -28,7 +28,8 @@ from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import layout_of
 from ringwise.storage.backups.backup import check_backups, slots_at_risk, snapshot_name
 from ringwise.storage.backups.backup_archive import end_archive
-from ringwise.storage.backups.catalog import State, name_at, partial_state
+from ringwise.storage.backups.catalog import State, partial_state
+from ringwise.storage.backups.dates import name_at
 from ringwise.storage.backups.retention import Keep, prune
 from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.errors import BackupUnusable

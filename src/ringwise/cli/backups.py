@@ -8,11 +8,14 @@ from pathlib import Path
 import click
 
 from ringwise.admin.s3_backups import S3Backups
+from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.cli.options import PathOrUrl, as_json
 from ringwise.cli.output import print_json, print_table, size_text, warn
 from ringwise.cli.times import full_text, local_time, time_text
+from ringwise.core.backup_age import is_in_future
 from ringwise.storage.backups.backup import BACKUP_NAME
-from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of, name_at
+from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
+from ringwise.storage.backups.dates import future_warnings, is_future_name, name_at
 
 STATE_TEXTS = {
     State.COMPLETE: "complete",
@@ -34,6 +37,7 @@ def backups(source: Path | str, as_json: bool) -> None:
     for each in catalog:
         if each.fault:
             warn(f"backup {each.name} cannot be read: {each.fault}")
+    _warn_of_dates(catalog)
     if as_json:
         print_json({"backups": list(map(_fields, catalog))})
     elif catalog:
@@ -59,6 +63,7 @@ def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | s
     """Returns the place of the last backup that ended before this moment, and says which it is. Raises ClickException."""
     click.echo(f"--before means {full_text(moment)}", err=True)
     catalog = catalog_at(source)
+    _warn_of_dates(catalog)
     finished = sorted((each for each in catalog if each.ended_ms), key=lambda each: each.ended_ms)
     earlier = [each for each in finished if has_ended(each, moment)]
     for each in catalog:
@@ -83,6 +88,16 @@ def has_ended(backup: SavedBackup, before: datetime | None) -> bool:
     return backup.ended_ms > 0 and (before is None or backup.ended_ms < 1000 * before.timestamp())
 
 
+def _warn_of_dates(catalog: list[SavedBackup]) -> None:
+    """The name of a backup comes from the clock of the command, and its end may come from those of the nodes."""
+    for warning in future_warnings(each.name for each in catalog):
+        warn(warning)
+    for each in catalog:
+        if is_in_future(each.ended_ms, wall_ms()) and not is_future_name(each.name):
+            ended = time_text(local_time(each.ended_ms))
+            warn(f"backup {each.name} ends in the future, at {ended}, so --before passes over it: a clock was ahead")
+
+
 def _ended_text(backup: SavedBackup, beside: datetime) -> str:
     return time_text(local_time(backup.ended_ms).astimezone(beside.tzinfo))
 
@@ -100,4 +115,5 @@ def _fields(backup: SavedBackup) -> dict[str, object]:
         "bytes": backup.size,
         "state": backup.state.value,
         "fault": backup.fault,
+        "in_future": is_future_name(backup.name),
     }

@@ -26,6 +26,7 @@ from ringwise.core.cluster.document import TopologyTooNew
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.storage.backups.backup import BACKUP_NAME, Backup, Snapshot, snapshots_in
 from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
+from ringwise.storage.backups.dates import recency
 from ringwise.storage.backups.reader import EVERY_SLOT
 from ringwise.storage.errors import StorageError
 from ringwise.storage.integrity.contents import bucket_of
@@ -46,6 +47,7 @@ def warn_if_empty(backup: Backup, bucket: str, source: Path | str, before: datet
         else:
             path, stored = source.absolute(), None
             catalog = catalog_of(path.parent if BACKUP_NAME.fullmatch(path.name) else path)
+        catalog.sort(key=lambda each: recency(each.name))
         others = [each for each in reversed(catalog) if each.name != backup.name and has_ended(each, before)]
         found = _search(others, bucket, stored)
     except _UNREADABLE as error:

@@ -36,7 +36,7 @@ from ringwise.cli.jobs import (
 )
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_result
+from ringwise.cli.output import print_result, warn
 from ringwise.cli.restore_bucket import restore_bucket
 from ringwise.cli.times import past_time
 from ringwise.core.cluster.bucket_rules import is_label
@@ -46,7 +46,7 @@ from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.backups.backup import Backup, Snapshot, passed_over, snapshots_in
+from ringwise.storage.backups.backup import Backup, Snapshot, date_warnings, passed_over, snapshots_in
 from ringwise.storage.backups.batches import PIECE_BYTES, Batch, Batches, DamageFound, RangeRead, ranges_of
 from ringwise.storage.backups.reader import BackupReader
 from ringwise.storage.errors import StorageError
@@ -147,6 +147,8 @@ def _opened(directory: Path, partial: bool) -> Backup:
     try:
         snapshots = snapshots_in(directory, partial=partial)
         backup = Backup([Snapshot(path) for path in snapshots])
+        for warning in date_warnings(directory):
+            warn(warning)
         for name in passed_over(directory, snapshots):
             click.echo(f"backup {name} was not finished: restoring the earlier {backup.name}", err=True)
         if backup.missing:

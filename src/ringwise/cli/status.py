@@ -156,6 +156,13 @@ def _dead_records(members: list[MemberStatus]) -> Iterator[str]:
 
 
 def _backup_text(cluster: ClusterStatus) -> str:
+    text, ahead_s = _backup_age_text(cluster), cluster.future_backup_s_ahead
+    if ahead_s is None:
+        return text
+    return f"{text}; a backup that is dated {age_text(ahead_s)} in the future does not count: check the clocks"
+
+
+def _backup_age_text(cluster: ClusterStatus) -> str:
     good_s, complete_s = cluster.good_backup_s_ago, cluster.complete_backup_s_ago
     if good_s is None:
         return "last good backup: none is known"

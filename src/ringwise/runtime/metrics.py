@@ -22,6 +22,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from ringwise import __version__
+from ringwise.core.backup_age import is_in_future
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
@@ -142,8 +143,8 @@ TEXTS = {
     "ringwise_compaction_backlog_bytes": "About how much RocksDB has to rewrite until its levels are in order.",
     "ringwise_scrub_ended_timestamp_seconds": "When the scrub last finished reading all records. It is 0 if it never has.",
     "ringwise_backup_timestamp_seconds": (
-        "When the last backup with this node began, or 0. By kind: `good` has all acknowledged writes, and `complete` also has "
-        "all members. The latest time of all nodes counts."
+        "When the last backup with this node began, or 0 if that is unknown or in the future. By kind: `good` has all "
+        "acknowledged writes, and `complete` also has all members. The latest time of all nodes counts."
     ),
     "ringwise_scrub_progress_ratio": "How far the present pass of the scrub is, from 0 to 1. It is 0 between two passes.",
     "ringwise_slots_without_tree": "Slots whose Merkle trees and counts the scrub has to make anew. Repair waits for them.",
@@ -324,14 +325,16 @@ class NodeMetrics(Collector):
         }
         disk, jobs = shutil.disk_usage(self.data_dir), self.server.clients.jobs
         backups = jobs.last_backups if jobs is not None else LastBackups()
+        backup_times = {
+            kind: 0.0 if is_in_future(began_ms, self.node.now.wall_ms) else began_ms / 1000
+            for kind, began_ms in (("good", backups.good_ms), ("complete", backups.complete_ms))
+        }
         values: dict[str, Value] = {
             "ringwise_memory_bytes": By(("use",), memory),
             "ringwise_evicted_keys_total": self.node.eviction.evicted,
             "ringwise_compaction_backlog_bytes": backlog.compaction_bytes,
             "ringwise_scrub_ended_timestamp_seconds": backlog.scrubbed_ms / 1000,
-            "ringwise_backup_timestamp_seconds": By(
-                ("kind",), {"good": backups.good_ms / 1000, "complete": backups.complete_ms / 1000}
-            ),
+            "ringwise_backup_timestamp_seconds": By(("kind",), backup_times),
             "ringwise_scrub_progress_ratio": backlog.scrub_share,
             "ringwise_slots_without_tree": backlog.unknown.count(1, 0, self.node.topology.slots),
             "ringwise_flush_pressure_ratio": store.pressure,

@@ -27,6 +27,7 @@ from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.keys import MEMORY, BucketIncarnation
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, with_checksum
+from ringwise.storage.backups.dates import future_warnings, recency
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BackupUnusable, UnknownFormat
@@ -115,7 +116,9 @@ def begin_snapshot(
         if earlier.name != backup:
             _remove_unfinished(earlier, snapshot)
     snapshot.mkdir(mode=0o700)
-    return snapshot, max(directory.glob(f"*/{own}"), default=None)
+    finished = sorted(directory.glob(f"*/{own}"))
+    earlier_ones = [each for each in finished if each.parent.name < backup]  # A later name comes from a wrong clock.
+    return snapshot, max(earlier_ones or finished, default=None)
 
 
 def write_manifest(snapshot: Path, manifest: Manifest) -> None:
@@ -237,17 +240,23 @@ def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
 
     Of several backups, it is the newest one that was not interrupted; with `partial`, the newest one with a finished snapshot. A
     backup that only lacks a snapshot is not passed over: that one may not be copied yet, and an older backup has older data.
+    A backup from the future counts as older than all others.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
         raise BackupUnusable(f"{path} has no finished backup")
     preferred = [each for each in backups if partial or not is_interrupted(each)]
-    return _finished_in(max(preferred or backups))
+    return _finished_in(max(preferred or backups, key=lambda each: recency(each.name)))
 
 
 def passed_over(path: Path, snapshots: list[Path]) -> list[str]:
     """The names of the backups in `path` that are newer than the one that `snapshots_in` has chosen."""
-    return [each.name for each in backups_in(path) if each > snapshots[0].parent]
+    return [each.name for each in backups_in(path) if recency(each.name) > recency(snapshots[0].parent.name)]
+
+
+def date_warnings(path: Path) -> list[str]:
+    """Returns a warning if some backups in `path` are dated in the future."""
+    return future_warnings(each.name for each in backups_in(path))
 
 
 def backups_in(path: Path) -> list[Path]:

@@ -19,9 +19,8 @@ from ringwise.storage.backups.backup import (
     slots_at_risk,
     snapshots_in,
 )
+from ringwise.storage.backups.dates import NAME_FORMAT
 from ringwise.storage.errors import StorageError
-
-_NAME_FORMAT = "%Y%m%d-%H%M%S.%f"
 
 
 class State(StrEnum):
@@ -55,11 +54,6 @@ class SavedBackup(NamedTuple):
         return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
 
 
-def name_at(moment: datetime) -> str:
-    """Returns the name of a backup that begins at this moment."""
-    return moment.astimezone(UTC).strftime(_NAME_FORMAT)[:-3]
-
-
 def partial_state(document: Document, present: Collection[NodeId]) -> State:
     """Returns the state of a backup that has the snapshots of only these members."""
     return State.PARTIAL if slots_at_risk(document, present) else State.ALL_WRITES
@@ -91,5 +85,5 @@ def _ended_ms(snapshot: Snapshot) -> int:
     """The manifest of an earlier release has only the time of its file. If a tool has reset that, the backup's start counts."""
     if snapshot.manifest.ended_ms:
         return snapshot.manifest.ended_ms
-    began = datetime.strptime(snapshot.manifest.backup, _NAME_FORMAT).replace(tzinfo=UTC)
+    began = datetime.strptime(snapshot.manifest.backup, NAME_FORMAT).replace(tzinfo=UTC)
     return round(1000 * max(began.timestamp(), (snapshot.path / MANIFEST).stat().st_mtime))

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ringwise.core.cluster.document import Document
-from ringwise.storage.backups.backup import UNFINISHED, check_backups, discard_snapshot
+from ringwise.storage.backups.backup import UNFINISHED, check_backups, date_warnings, discard_snapshot
 from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
 
 
@@ -25,7 +25,8 @@ class Keep(NamedTuple):
 def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[SavedBackup]:
     """Returns those to remove, the oldest first.
 
-    `newest` was just made. Backups with later names stay and do not count: they overlap with it, or the clock was set back.
+    `newest` was just made. Backups with later names stay and do not count: they overlap with it, or a clock is wrong.
+    If that is the clock of this machine, they may be the best backups that there are.
     """
     earlier = sorted(each for each in backups if each.name <= newest)
 
@@ -56,6 +57,8 @@ def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Ca
     for each in catalog:
         if each.fault:
             warn(f"{each.place} stays, because it cannot be read: {each.fault}")
+    for warning in date_warnings(directory):
+        warn(warning)
     removed = outdated([each for each in catalog if each.is_of(document) and not each.fault], newest, keep)
     for backup in removed:
         for snapshot in backup.snapshots:

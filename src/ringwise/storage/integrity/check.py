@@ -14,7 +14,7 @@ from ringwise.core.cluster.document import TopologyDamaged
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.core.data.keys import is_page
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.storage.backups.backup import MANIFEST, Backup, Snapshot, passed_over, snapshots_in
+from ringwise.storage.backups.backup import MANIFEST, Backup, Snapshot, date_warnings, passed_over, snapshots_in
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, LogUnreadable, StorageError, UnknownFormat
@@ -54,7 +54,8 @@ def check_directory(path: Path, progress: Progress) -> list[Finding]:
             return _check_node(disk, progress)
     snapshots = snapshots_in(path)
     newer = [Finding(name, "was not finished, and is passed over") for name in passed_over(path, snapshots)]
-    return _check_backup(snapshots, progress, whole=True) + newer
+    dates = [Finding("dates", warning) for warning in date_warnings(path)]
+    return _check_backup(snapshots, progress, whole=True) + newer + dates
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from struct import calcsize
 from typing import Annotated
 
 from ringwise import __version__
+from ringwise.core.backup_age import is_in_future
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
@@ -383,7 +384,13 @@ def _backups(call: Call) -> dict[str, object]:
     jobs, wall_ms = call.client.clients.jobs, call.node.now.wall_ms
     last = jobs.last_backups if jobs is not None else LastBackups()
     times = {"good_backup_s_ago": last.good_ms, "complete_backup_s_ago": last.complete_ms}
-    return {name: max(0, wall_ms - began_ms) // 1000 if began_ms else "" for name, began_ms in times.items()}
+    fields: dict[str, object] = dict.fromkeys([*times, "future_backup_s_ahead"], "")
+    for name, began_ms in times.items():
+        if is_in_future(began_ms, wall_ms):
+            fields["future_backup_s_ahead"] = (began_ms - wall_ms) // 1000
+        elif began_ms:
+            fields[name] = max(0, wall_ms - began_ms) // 1000
+    return fields
 
 
 def _hot_keys(call: Call) -> dict[str, object]:

@@ -1,0 +1,38 @@
+"""The name of a backup is the time at which it began. This module orders backups by it, and doubts a time in the future (S8)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+
+from ringwise.core.backup_age import SKEW_MS_MAX
+
+NAME_FORMAT = "%Y%m%d-%H%M%S.%f"
+
+
+def name_at(moment: datetime) -> str:
+    """Returns the name of a backup that begins at this moment."""
+    return moment.astimezone(UTC).strftime(NAME_FORMAT)[:-3]
+
+
+def is_future_name(name: str) -> bool:
+    """Returns whether the backup has not begun yet, by the clock of this machine."""
+    return name > name_at(datetime.now(UTC) + timedelta(milliseconds=SKEW_MS_MAX))
+
+
+def recency(name: str) -> tuple[bool, str]:
+    """Returns a key that sorts the newest backup last. Those from the future come before all others."""
+    return not is_future_name(name), name
+
+
+def future_warnings(names: Iterable[str]) -> list[str]:
+    """Returns one warning for all of these backups that are dated in the future, if any is."""
+    names = sorted(filter(is_future_name, names))
+    if not names:
+        return []
+    subject = f"backup {names[0]} is" if len(names) == 1 else f"{len(names)} backups, {names[0]} to {names[-1]}, are"
+    return [
+        f"{subject} dated in the future; this machine's clock says {datetime.now(UTC):%Y-%m-%d %H:%M} UTC. "
+        "Such a backup is restored only if you name it or there is no other, and --keep does not remove it. "
+        "If this clock is behind, set it; otherwise delete the backup"
+    ]
