@@ -26,3 +26,6 @@ class Format(IntEnum):
 FORMAT = 17  # the newest that this version can read, and that of the features of 0.9.0
 FORMAT_BEFORE = 16  # that of the oldest release that runs beside this version. Stored documents may be older
 RELEASE_BEFORE = "0.8.0"
+# A snapshot and a kept flush have no later format than this, so that the commands of 0.8.0 still read them (`undo`, `backups`,
+# `backup --keep`). Raise it with a feature that adds a form of record, or a field of the document that a restore needs.
+SNAPSHOT_FORMAT = 16
