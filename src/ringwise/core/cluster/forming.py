@@ -69,6 +69,13 @@ class Forming:
         for operation, _, _ in waiting:
             operation()  # A write waits again if the document is not formed.
 
+    def fail_waiting(self, error: NotReady) -> None:
+        """Ends the operations that wait with this error."""
+        waiting, self.waiting = self.waiting, []
+        self.resume()
+        for _, sink, index in waiting:
+            sink.failed(index, error)
+
     @property
     def is_unsure(self) -> bool:
         """Returns whether this node may be a copy, or no member any more. Changes of the topology then have to `wait`, too."""
@@ -88,9 +95,5 @@ class Forming:
     def _decided(self, result: Document | ProposalFailed) -> None:
         self._is_proposing = False
         if isinstance(result, ProposalFailed):
-            waiting, self.waiting = self.waiting, []
-            self.resume()
             aim = "upgraded from the format of an old release" if self._topology.formed else "decided as formed"
-            error = NotReady(f"the topology could not be {aim}: {result.reason}")
-            for _, sink, index in waiting:
-                sink.failed(index, error)
+            self.fail_waiting(NotReady(f"the topology could not be {aim}: {result.reason}"))
