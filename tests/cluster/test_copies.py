@@ -8,6 +8,7 @@ import signal
 from pathlib import Path
 
 import pytest
+import redis
 from tests.cluster.backup_commands import ringwise
 from tests.cluster.conftest import until
 from tests.cluster.images import (
@@ -87,6 +88,94 @@ def test_a_clone_and_the_copies_of_a_whole_cluster_do_not_start(machine, tmp_pat
         shutil.rmtree(copies[2].data)
         copies[2].start("--join", production[0].seed)
         until(lambda: len(production[0].status()["members"]) == 4, "the fourth member")
+
+
+def copies_of(machine, nodes, *options):
+    """Stops the nodes, and returns machines with snapshots of their disks, which lack nothing."""
+    copies = [machine(f"copy-{node.name}", *options) for node in nodes]
+    for node in nodes:
+        assert node.end() == 0
+    for node, each in zip(nodes, copies, strict=True):
+        each.processes = node.processes
+        each.put_back(node.data)
+    return copies
+
+
+def joining(*nodes):
+    return [word for node in nodes for word in ("--join", node.seed)]
+
+
+def expect_flush_to_fail(node, password=None):
+    with redis.Redis(port=node.port, password=password) as client, pytest.raises(redis.ResponseError, match="--join"):
+        client.flushall()
+
+
+@pytest.mark.parametrize(("has_password", "processes"), [(False, 1), (True, 2)])
+def test_the_staging_copy_of_a_member_that_is_down_stays_out(machine, tmp_path, has_password, processes):
+    (tmp_path / "password").write_text(PASSWORD)
+    options = ("--password-file", tmp_path / "password") if has_password else ()
+    production = n1, n2, n3 = cluster_of(machine, *options, processes=processes)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    before = addresses(n1)
+    staging = copies_of(machine, production, *options)
+    restart(n1, n2)
+    until(lambda: n1.ask("INFO", "ringwise")["members_up"] == 2, "n1 has its link")
+
+    for each in staging:
+        each.launch(*joining(*staging))
+    until(lambda: re.search(" ready | waiting ", staging[2].log.read_text()), "the copy of n3 has decided")
+    assert " ready " not in staging[2].log.read_text()
+    staging[2].wait_for("has a link to that cluster", processes)
+    if processes == 1:  # Otherwise its shared port is closed.
+        expect_flush_to_fail(staging[2])
+    assert "link_up peer=n3" not in n1.log.read_text() + n2.log.read_text()
+
+    n3.start()
+    staging[2].expect_refusal("which is running")
+    until_linked(production)
+    assert addresses(n1) == before and n3.ask("RW.AT", "all", "GET", "key") == "value"
+
+
+def test_copies_of_a_majority_stay_apart_from_the_one_member_that_runs(machine):
+    production = n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    staging = copies_of(machine, [n2, n3])
+    for each in staging:
+        each.launch(*joining(*staging))
+    for each in staging:
+        each.wait_for("has a link to that cluster")
+        expect_flush_to_fail(each)
+    restart(n2, n3)
+    until_linked(production)
+    assert n1.ask("RW.AT", "all", "GET", "key") == "value"
+
+
+def test_a_staging_copy_stays_out_of_a_cluster_that_starts_after_it(machine):
+    production = n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    *_, staged = copies_of(machine, production)
+    staged.start(*joining(staged))
+    restart(n1, n2)
+    staged.wait_for("no seed of --join has a link", 2)
+    assert "link_up" not in staged.log.read_text()
+    staged.end()
+    n3.start()
+    expect_no_alarm(production)
+
+
+def test_a_copy_without_seeds_warns_and_the_original_says_where_it_ran(machine):
+    n1, n2, n3 = cluster_of(machine)
+    (look,) = copies_of(machine, [n3])
+    look.start()
+    before_links = look.log.read_text().partition("link_up")[0]
+    assert f"takes the place of n3, which ran at {n3.seed}" in before_links
+    look.wait_for("address_decided")
+    until_outdated(n3.data, n1, n2)
+    n3.launch()
+    assert f"the place of n3, at {look.seed}" in n3.expect_refusal("which is running")
+    look.end()
+    n3.launch()
+    assert f"the place of n3, at {look.seed}" in n3.expect_refusal("is an outdated copy")
 
 
 def test_a_node_that_is_put_back_brings_no_deleted_key_back_and_is_refilled(machine):
@@ -231,6 +320,50 @@ def test_no_alarm_after_kills_in_each_sync_mode_and_a_crash_loop_in_the_absence_
             expect_no_alarm_in_log(node)  # A start begins a new log.
             restart(node)
     n3.start()
+    expect_no_alarm(nodes)
+
+
+@pytest.mark.parametrize("has_seeds", [True, False])
+def test_a_machine_with_processes_moves(machine, has_seeds):
+    n1, n2, n3 = cluster_of(machine, processes=2)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    (moved,) = copies_of(machine, [n3])
+    moved.start(*(joining(n1) if has_seeds else ()))
+    expect_no_alarm([n1, n2, moved])
+
+
+def test_the_only_seed_gets_a_new_address_and_the_others_find_it_there(machine):
+    n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    (moved,) = copies_of(machine, [n1])
+    moved.launch(*joining(moved))
+    moved.wait_for("has a link to that cluster")
+    n2.end()
+    n2.start(*joining(moved))
+    expect_no_alarm([moved, n2, n3])
+
+
+def test_a_whole_cluster_moves_one_node_after_the_other(machine):
+    old = cluster_of(machine)
+    old[0].ask("RW.AT", "all", "SET", "key", "value")
+    new = [machine(f"new-{node.name}") for node in old]
+    for node, moved in zip(old, new, strict=True):
+        assert node.end() == 0
+        copy(node.data, moved.data)
+        moved.launch(*joining(*new))
+        moved.wait_for(" ready " if node is old[-1] else "has a link to that cluster")
+    expect_no_alarm(new)
+
+
+def test_all_members_swap_their_addresses(machine):
+    nodes = n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    for node in nodes:
+        assert node.end() == 0
+    n1.port, n2.port, n3.port = n2.port, n3.port, n1.port
+    for node in nodes:
+        node.options = ["--membership", "local", *joining(n1)]
+    restart(*nodes)
     expect_no_alarm(nodes)
 
 

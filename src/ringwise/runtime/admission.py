@@ -4,6 +4,7 @@
 * With `--join` it waits for as long as it takes, and says why. `core/cluster/joining.py` decides whom it asks, and whether it is
   the founder. Only a refusal that no other try could mend ends it.
 * A member goes on in its cluster. It needs the seeds only to find members that have moved.
+* A member at a new address waits while its cluster runs at the recorded addresses, and its seeds do not lead there (T9).
 * A member is ready when it has tried all others. One of them may find that its directory is a copy, which ends it (T9).
 """
 
@@ -16,9 +17,10 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.formats import FORMAT_BEFORE, RELEASE_BEFORE
 from ringwise.core.cluster.paxos import ProposalFailed
+from ringwise.core.errors import NotReady
 from ringwise.core.node import Node
 from ringwise.runtime import log, systemd
-from ringwise.runtime.peers import Peers
+from ringwise.runtime.peers import Dialer, Peers
 from ringwise.runtime.settings import Settings, StartError
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
@@ -45,12 +47,15 @@ class Admission:
         """Returns when the node is a member, and its disk says so; raises StartError."""
         node, settings = self._node, self._settings
         was_member = node.topology.document is not None
-        await (self._scout() if was_member else self._wait_for_room())
+        scouts = await self._scout()
+        if not was_member:
+            await self._wait_for_room()
         if self._stop.is_set():
             return
         self._peers.dial_seeds(settings.seeds)
         if was_member:
             await self._check_seeds()
+            await self._wait_for_introduction(scouts)
         elif settings.seeds:
             await self._join()
         elif last_set_aside(settings.data_dir):
@@ -63,6 +68,10 @@ class Admission:
         document = node.topology.document
         if document is None or node.replaced is not None or node.copy_guard.verdict is not None:
             return
+        if scouts:
+            if self._stop.is_set():
+                return
+            self._warn_of_move()
         self._turn.enter()
         try:
             self._update_address(document)
@@ -92,20 +101,58 @@ class Admission:
             is_told = True
             await asyncio.sleep(QUIET_S)
 
-    async def _scout(self) -> None:
-        """A member at a new address tries all recorded addresses before it believes any other. Otherwise, the copies of a whole
-        cluster would find each other by their seeds, and never hear of their originals (T9)."""
+    async def _scout(self) -> list[Dialer]:
+        """Tries all recorded addresses, if this member is at a new one, and returns their dialers. Otherwise, the copies of a
+        whole cluster would find each other by their seeds, and never hear of their originals (T9)."""
         node, members = self._node, self._node.topology.members
         recorded = {member.id: (member.host, member.peer_port) for member in members.values()}
         own = node.member.host, node.member.peer_port
         if recorded.get(node.id, own) == own or len(members) == 1 or not node.marks.is_in_force:
-            return
+            return []
+        if self._settings.seeds:
+            self._peers.introduction.require()
         scouts = self._peers.scout(sorted(set(recorded.values()) - {own}))
         while not self._stop.is_set():
             if all(each.found or each.failure for each in scouts) and not node.copy_guard.is_doubted:
                 break
             await asyncio.sleep(SAVE_POLL_S)
+        return scouts
+
+    async def _wait_for_introduction(self, scouts: list[Dialer]) -> None:
+        """Waits while the scouts find members to which the seeds do not lead. Meanwhile, the commands of clients fail."""
+        node, introduction = self._node, self._peers.introduction
+        loop, is_told = asyncio.get_running_loop(), False
+        report_s = loop.time() + QUIET_S
+        while not self._stop.is_set():
+            barred = [each for each in scouts if each.hello is not None and not introduction.admits(each.hello)]
+            if not barred and not node.copy_guard.is_doubted:
+                break
+            if barred and loop.time() >= report_s:
+                reason = self._why_not_introduced(barred[0])
+                self._turn.enter()
+                node.fail_waiting(NotReady("this node is at a new address, and its --join does not name its cluster"))
+                if not is_told:
+                    log.warning("waiting", reason=reason)
+                    systemd.notify(f"waiting: {reason}")
+                is_told = True
+            await asyncio.sleep(POLL_S)
         self._peers.scout(())
+
+    def _why_not_introduced(self, scout: Dialer) -> str:
+        recorded, running = address_text(self._peers.introduction.recorded_address), address_text(scout.address)
+        return (
+            f"this directory is that of {self._node.name} at {recorded}, whose cluster runs at {running}, but no seed "
+            f"({self._seeds_text()}) has a link to that cluster. If {self._node.name} has moved here, add --join {running}. "
+            "If this is a copy, stop it, and use 'ringwise backup' and 'ringwise restore' (docs/operate/copies.md)"
+        )
+
+    def _warn_of_move(self) -> None:
+        name, recorded = self._node.name, address_text(self._peers.introduction.recorded_address)
+        log.warning(
+            "moved",
+            message=f"this directory takes the place of {name}, which ran at {recorded}. If it is a copy, the cluster "
+            "refuses the original from now on (docs/operate/copies.md)",
+        )
 
     async def check_versions(self) -> None:
         """Returns when the document of an old release has got a newer format. Raises StartError if a member still runs such a
@@ -148,7 +195,7 @@ class Admission:
         refused, seeds, callers = self._node.paxos.refused, self._peers.seeds, self._peers.callers()
         if refused is not None:
             return f"the cluster does not admit this node yet: {refused.reason}"
-        if members := [each for each in seeds if each.found and each.found_member] or callers:
+        if members := [each for each in seeds if each.hello is not None and each.hello.cluster] or callers:
             return f"the cluster of the member at {address_text(members[0].address)} has not admitted this node yet"
         silent = [f"{address_text(seed.address)} ({seed.failure or 'no answer'})" for seed in seeds if not seed.found]
         if silent:

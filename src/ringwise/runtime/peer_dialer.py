@@ -49,7 +49,7 @@ class Dialer:
         self.address = address
         self.expected = expected  # None: any node, at a seed
         self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
-        self.found_member = False  # it belonged to a cluster when it last said Hello
+        self.hello: Hello | None = None  # the last one of `found`
         self.failure = ""  # the last one; it is logged once, however often it repeats
         self.is_port_closed = False  # the last attempt was refused: no node runs there, or a firewall rejects (R16)
         self._was_turned_away = False  # since the last link, as by a node with other credentials
@@ -74,7 +74,7 @@ class Dialer:
 
     def note(self, hello: Hello) -> None:
         """This node answers at the seed."""
-        self.found, self.found_member = hello.node, bool(hello.cluster)
+        self.found, self.hello = hello.node, hello
         self.failure = self.refusal = ""
 
     def peer(self) -> NodeId:
@@ -89,7 +89,7 @@ class Dialer:
         self._wake.set()
 
     def fail(self, reason: str) -> None:
-        self.found = b""
+        self.found, self.hello = b"", None
         if reason != self.failure:
             self.failure, self.refusal = reason, ""
             self._peers.check_tried()
@@ -141,7 +141,7 @@ class Dialer:
             self.is_port_closed = False
             await self._link.closed.wait()
             if self._link.hello is not None:
-                self.found = b""
+                self.found, self.hello = b"", None
             elif not self._link.is_probe:
                 self._was_turned_away = True
                 self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")

@@ -51,9 +51,18 @@ class LinkOwner(Protocol):
 
 
 class PeerLink(asyncio.Protocol):
-    """`dialled` is None if the peer has dialled. `judge` gets the peer's Hello, and calls `accept`, `refuse` or `end_probe`."""
+    """`dialled` is None if the peer has dialled. `judge` gets the peer's Hello, and calls `accept`, `refuse` or `end_probe`.
 
-    def __init__(self, peers: LinkOwner, dialled: Address | None, judge: Callable[[PeerLink, Hello], None]) -> None:
+    A link that `is_quiet` sends no Hello by itself. So `judge` can look at the peer, which learns nothing of this node.
+    """
+
+    def __init__(
+        self,
+        peers: LinkOwner,
+        dialled: Address | None,
+        judge: Callable[[PeerLink, Hello], None],
+        is_quiet: bool = False,
+    ) -> None:
         self.peer: NodeId = b""
         self.outbox: list[bytes] = []
         self.hello: Hello | None = None  # of the peer
@@ -62,6 +71,7 @@ class PeerLink(asyncio.Protocol):
         self.is_probe = False  # it was closed after the Hello, which is all that was needed
         self.has_gap = False  # a partition has dropped frames, so the rest of the stream is useless
         self.is_incoming = dialled is None
+        self.is_quiet = is_quiet
         self._peers = peers
         self._dialled = dialled
         self._judge = judge
@@ -136,8 +146,10 @@ class PeerLink(asyncio.Protocol):
         self._peers.links.add(self)
         timeout_s = HELLO_TIMEOUT_S * self._peers.node.now.slowness  # B3
         self._hello_timer = self._peers.loop.call_later(timeout_s, self.refuse, "no Hello in time")
-        authenticator = self._authenticator
-        transport.write(self._peers.hello() if authenticator is None else authenticator.data_to_send())
+        if self._authenticator is not None:
+            transport.write(self._authenticator.data_to_send())
+        elif not self.is_quiet:
+            self.send_hello(self._peers.hello())
 
     def data_received(self, data: bytes) -> None:
         if self._peers.partition == "in":
@@ -199,6 +211,10 @@ class PeerLink(asyncio.Protocol):
 
     # -- called by peers.py and the dialer
 
+    def send_hello(self, frame: bytes) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(frame if self._authenticator is None else self._authenticator.wrap(frame))
+
     def accept(self, hello: Hello) -> None:
         self.hello = hello
         self.peer = hello.node
@@ -237,11 +253,10 @@ class PeerLink(asyncio.Protocol):
             transport.write(authenticator.data_to_send())
             transport.close()  # not `abort`, because the data tell the peer the reason
             return b""
-        reply = authenticator.data_to_send()
-        if authenticator.authenticated and not was_authenticated:
-            reply += authenticator.wrap(self._peers.hello())
-        if reply:
+        if reply := authenticator.data_to_send():
             transport.write(reply)
+        if authenticator.authenticated and not was_authenticated and not self.is_quiet:
+            self.send_hello(self._peers.hello())
         return frames
 
     def _report_full(self) -> None:

@@ -11,6 +11,7 @@ member is now, so members may swap their addresses.
 
 The seeds (`--join`) are dialled, too. If the node there is this one, or has another link, the dialer only notes who it is.
 A node that has moved first dials the addresses in its stored document in the same way, because it may be a copy (T9).
+Until it is introduced (core/peers/introduction.py), its links to these addresses are quiet, so no member there dials it back.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ringwise.core.cluster.lineage import Copy
+from ringwise.core.cluster.lineage import Copy, Undecided
+from ringwise.core.peers.introduction import Introduction
 from ringwise.core.peers.messages import Hello, NodeId, encode
 from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import DatagramCipher
@@ -65,6 +67,7 @@ __all__ = [
 STRANGER_SHOWN_S = 600  # how long the last stranger that was refused stays a condition
 CALLER_S = 10.0  # for so long after its last Hello, a member that has dialled this empty node is remembered
 CALLERS_MAX = 3
+NOT_INTRODUCED = "this directory is at a new address, and no seed of --join has a link to the member that runs there"
 
 # What a partition cuts off: all frames of this node, those that it receives, or those that it sends.
 DIRECTIONS = ("both", "in", "out")
@@ -91,6 +94,7 @@ class Peers:
         self.turn = turn
         self.authenticator = authenticator
         self.cipher = cipher
+        self.introduction = Introduction(node.member, node.topology)
         self.links: set[PeerLink] = set()
         self.partition = ""  # one of DIRECTIONS while `ringwise dev partition` cuts off this node
         self._silence_timer: asyncio.TimerHandle | None = None
@@ -149,16 +153,26 @@ class Peers:
 
     def make_link(self, dialer: Dialer | None = None) -> PeerLink:
         """Without `dialer`, the peer has dialled."""
-        return PeerLink(self, dialer.address if dialer is not None else None, partial(self._judge, dialer))
+        if dialer is None:
+            return PeerLink(self, None, partial(self._judge, None))
+        introduction = self.introduction
+        is_quiet = introduction.is_pending and dialer not in self.seeds and introduction.is_recorded(dialer.address)
+        return PeerLink(self, dialer.address, partial(self._judge, dialer), is_quiet)
 
     def _judge(self, dialer: Dialer | None, link: PeerLink, hello: Hello) -> None:
         reason = self.node.check_hello(hello, link)
-        if isinstance(reason, Copy):  # The node has its own conditions for these, and a seed stays of this cluster.
-            link.refuse(str(reason))
-            if dialer is not None:
-                dialer.fail(str(reason))
+        if isinstance(reason, Copy):
+            self._refuse_copy(dialer, link, reason)
             return
         if reason is None:
+            if dialer is None:
+                self.introduction.note_caller(hello)
+            elif dialer in self.seeds:
+                self.introduction.note_seed(hello)
+            elif dialer not in self._scouts and not self.introduction.admits(hello):
+                link.refuse(NOT_INTRODUCED)
+                dialer.fail(NOT_INTRODUCED)
+                return
             self.heard(hello, is_incoming=dialer is None)
             if dialer is not None and dialer.expected is None:
                 dialer.note(hello)
@@ -177,12 +191,23 @@ class Peers:
             return
         if self.cipher is not None:
             self.cipher.add_sender(hello.node, hello.datagram_key)
+        if link.is_quiet:
+            link.send_hello(self.hello())
         link.accept(hello)
         if dialer is not None:
             dialer.link_up()
             log.info("link_up", peer=hello.name, address=address_text((hello.host, hello.peer_port)))
             self.node.link_up(link)
             self.check_tried()
+
+    def _refuse_copy(self, dialer: Dialer | None, link: PeerLink, copy: Copy) -> None:
+        """Closes a link for which the node has its own conditions. A seed stays of this cluster."""
+        if link.is_quiet:
+            # The peer needs a Hello for its verdict. If that is still open, it may accept this node, and must not dial it.
+            link.send_hello(self.hello(self.introduction.recorded_address if isinstance(copy, Undecided) else None))
+        link.refuse(str(copy))
+        if dialer is not None:
+            dialer.fail(str(copy))
 
     def heard(self, hello: Hello, *, is_incoming: bool) -> None:
         """A node is up, at the address in its Hello."""
@@ -200,12 +225,15 @@ class Peers:
         """Whether a link to the node at a seed is of use. A node must not have two, because it would use only the newer one."""
         if hello.node == self.node.id or hello.node in self._dialers or (self.is_member and not hello.cluster):
             return False
+        if self._scouts:  # Copies that wait for an introduction must not make a majority of their own.
+            return False
         return all(dialer.peer() != hello.node for dialer in self._open_dialers())
 
     def is_settled(self, found: NodeId) -> bool:
         """Whether a member can learn nothing at a seed where it has found this node."""
         dialer = self._dialers.get(found)
-        return self.is_member and (found == self.node.id or (dialer is not None and bool(dialer.peer())))
+        is_linked = dialer is not None and bool(dialer.peer())
+        return self.is_member and (found == self.node.id or (is_linked and not self.introduction.is_pending))
 
     def update_dialers(self) -> None:
         """Dials the members of the topology at their present addresses. Called when either has changed, which may still happen
@@ -259,9 +287,11 @@ class Peers:
         self.cipher.renew()
         self._abort_links()
 
-    def hello(self) -> bytes:
-        """The first frame of a link."""
+    def hello(self, address: Address | None = None) -> bytes:
+        """Returns the first frame of a link. It names `address` in the place of this node's own."""
         hello = self.node.hello()
+        if address is not None:
+            hello = msgspec.structs.replace(hello, host=address[0], peer_port=address[1])
         return encode(hello if self.cipher is None else msgspec.structs.replace(hello, datagram_key=self.cipher.key))
 
     def report_stranger(self, name: str, reason: str) -> None:

@@ -70,6 +70,7 @@ from ringwise.runtime.priority import lower_compaction_priority
 from ringwise.runtime.queued_output import queue_of_stderr, queued
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
+from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.commands.connection.clients import answer_member
@@ -409,6 +410,8 @@ class Process:
                 self._identity.end_membership()
         if self.begins_again:
             reason = former.story if former is not None else guard.verdict
+            if guard.rival_address is not None:
+                reason = f"{reason}, because another one has run at {address_text(guard.rival_address)}"
             log.info("audit", by="healing", command="set aside", reason=reason)
             log.warning(
                 "set_aside", folder=set_aside(self._disk), remedy="delete it when you no longer need the old data"
@@ -418,7 +421,8 @@ class Process:
         self._disk.close()
         log.info("stopped", clean=clean)
         if guard.verdict is not None and former is None:
-            raise refusal_of(guard.verdict, guard.witness, self._settings, self._node.topology.document)
+            document = self._node.topology.document
+            raise refusal_of(guard.verdict, guard.witness, self._settings, document, guard.rival_address)
         if former is not None:
             story = f"{former.story}; {self._settings.data_dir} can be removed"
             if idle_until is not None:

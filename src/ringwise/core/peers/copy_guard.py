@@ -80,6 +80,7 @@ class CopyGuard:
         self.verdict: Outdated | Duplicate | None = None  # This node runs on a copy, and has to stop.
         self.witness = ""  # This is the name of the member on whose word it stops.
         self.witness_heals = False
+        self.rival_address: tuple[str, int] | None = None  # The witness knows the member at this other address.
         self.heals: Callable[[], bool] = lambda: False  # It tells an outdated node that healing can refill it (T10).
         self._marks, self._peers, self._topology, self._conditions = marks, peers, topology, conditions
         self._silence_ms = SILENT_TIMEOUTS * config.request_timeout_ms
@@ -126,7 +127,8 @@ class CopyGuard:
         linked = {node: each for node, each in self._processes.items() if self._holds_place(node)}
         duplicates = [rival for each in linked.values() for rival in each.rivals if each.outlives(rival)]
         ids = {node: each.id for node, each in linked.items()}
-        return Origin(self._id, self._marks.lineage, ids, duplicates, self.heals())
+        addresses = {node: member.address for node, member in self._topology.members.items()}
+        return Origin(self._id, self._marks.lineage, ids, duplicates, self.heals(), addresses)
 
     def judge(self, hello: Hello, link: Link | None) -> Copy | None:
         """Returns why the link of this Hello has to be closed, or None. It may set `verdict`."""
@@ -139,6 +141,8 @@ class CopyGuard:
         if is_own and not self._has_served:
             if isinstance(copy, Outdated | Duplicate):
                 self.verdict, self.witness, self.witness_heals = copy, hello.name, origin.heals
+                if origin.addresses.get(me) != self._topology.members[me].address:
+                    self.rival_address = origin.addresses.get(me)
                 self._break_links(*self._processes.values())
             else:
                 self._doubts[hello.node] = self._peers.now.now_ms + DOUBT_MS

@@ -70,6 +70,8 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     heals: bool = (
         False  # Healing can refill the members that are down, so an outdated one may set its data aside (T10).
     )
+    # The sender's document has these, so a refused directory can say where the other one ran. Release 0.8.0 skips the field.
+    addresses: dict[NodeId, tuple[str, int]] = {}
 
 
 class Hello(_Message, frozen=True, tag=1):
