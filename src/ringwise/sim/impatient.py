@@ -27,11 +27,13 @@ from ringwise.sim.small_ring import small_ring
 ROUNDS, KEYS = 4, 24  # A history has so many faults, and each of them meets so many keys.
 ROUND_MS = 9_000.0
 LEAD_MS = 100.0  # The faults of a round begin after this time, and some first writes before.
-TIMEOUTS_MS = 300.0, 600.0, 1_100.0, 2_000.0  # of clients
+SHORT_TIMEOUTS_MS = 300.0, 600.0  # Clients with these timeouts give up sooner than the cluster.
+LONG_TIMEOUTS_MS = 1_100.0, 2_000.0
 # A client waits for so long after its timeout. Its close has to reach the owner, or the two writes are simply concurrent.
 RECONNECT_MS = 250.0
 TRIES_MAX = 6  # of the second write
-FAULTS = "long pause", "short pause", "crash", "cut", "mute", "split", "break", "slow disk"
+LINK_FAULTS = "cut", "mute", "split", "break"
+FAULTS = "long pause", "short pause", "crash", *LINK_FAULTS, "slow disk"
 FIRST_WRITES = {
     "string": (
         *["SET old"] * 6,
@@ -79,6 +81,7 @@ class ImpatientSimulation(Simulation):
         self._keys: list[_Key] = []
         self._frozen: Machine | None = None  # It stands still for longer than a request timeout, and hears of no close.
         self._short_pauses: list[Machine] = []
+        self._links_fail = False
 
     def run(self) -> None:
         with small_ring(own_ranges=1):
@@ -98,7 +101,8 @@ class ImpatientSimulation(Simulation):
         self._ask([(key.name, PREPARATIONS[key.kind], "all") for key in keys])
         nemesis = Nemesis(cluster, rng, False)
         self._frozen, self._short_pauses = None, []
-        if rng.random() < 0.2:
+        self._links_fail = rng.random() < 0.2
+        if self._links_fail:
             scheduler.after(LEAD_MS, nemesis.begin, nemesis.drift_apart([first, third], ROUND_MS / 2))
         else:
             self._plan_fault(nemesis, rng.choice([first] * 3 + cluster.machines), LEAD_MS)
@@ -128,6 +132,7 @@ class ImpatientSimulation(Simulation):
 
     def _plan_fault(self, nemesis: Nemesis, victim: Machine, after_ms: float) -> None:
         kind, timeout_ms = self._rng.choice(FAULTS), self.cluster.config.request_timeout_ms
+        self._links_fail |= kind in LINK_FAULTS
         if kind == "long pause":
             self._frozen = victim if after_ms == LEAD_MS else self._frozen
             fault = nemesis.pause(victim, self._rng.uniform(1.05, 3.0) * timeout_ms)
@@ -146,16 +151,22 @@ class ImpatientSimulation(Simulation):
     # The clients.
 
     def _write_first(self, key: _Key) -> None:
-        """A node cannot tell a short pause from a delay on the way. So its own clients have a timeout that outlasts the pause."""
         rng = self._rng
         if (machine := self._any_machine()) is None:
             return
-        timeout_ms = max(TIMEOUTS_MS) if machine in self._short_pauses else rng.choice(TIMEOUTS_MS)
+        timeout_ms = self._draw_timeout_ms(machine)
         if key.kind == "string" and key.first_write == "SET old" and rng.random() < 0.4:
             key.first = self._send(machine, key, key.first_write, ROUND_MS, lambda: None)
             self._scheduler.after(rng.uniform(300, 900), self._read_and_overwrite, key)
         else:
             key.first = self._send(machine, key, key.first_write, timeout_ms, partial(self._write_again, key, machine))
+
+    def _draw_timeout_ms(self, machine: Machine) -> float:
+        """Returns a timeout for which the promise holds. A node cannot tell a short pause from a delay on the way, and an owner
+        cannot hear of a close over a link that has failed."""
+        if machine in self._short_pauses:
+            return max(LONG_TIMEOUTS_MS)
+        return self._rng.choice(LONG_TIMEOUTS_MS if self._links_fail else SHORT_TIMEOUTS_MS + LONG_TIMEOUTS_MS)
 
     def _read_and_overwrite(self, key: _Key) -> None:
         def overwrite() -> None:
@@ -171,7 +182,7 @@ class ImpatientSimulation(Simulation):
         is_done = key.second is not None and key.second.outcome == "ok"
         if not is_done and tries < TRIES_MAX and (machine := self._any_machine(last)) is not None:
             again = partial(self._scheduler.after, 100.0, self._write_again, key, machine, tries + 1)
-            key.second = self._send(machine, key, key.second_write, max(TIMEOUTS_MS), again)
+            key.second = self._send(machine, key, key.second_write, max(LONG_TIMEOUTS_MS), again)
 
     def _send(self, machine: Machine, key: _Key, words: str, timeout_ms: float, then: Callable[[], None]) -> Operation:
         """Calls `then` after the reply, or after the client has given up."""

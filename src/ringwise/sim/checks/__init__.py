@@ -77,6 +77,8 @@ What the checks let pass, but for those of mixed histories (`last_write`):
   does not name its command.
 * Collected tombstones count as seen, and may be missing. Reason: all owners had them (V8).
 * An increment of a session may be stored twice. Reason: its client repeats it (V9).
+* No impatient client gives up sooner than the cluster while links fail, or while its node pauses briefly. Reason: no node can
+  know of it then (R22).
 * A version that replaced a `SET` before the reply counts in its place. Reason: the two are concurrent (V5).
 * The order of a pipeline is not checked in the first two seconds, or while frames are reordered. A read may show a later
   write if another client uses the key, or a merge function runs. Reason: the cluster still forms; TCP keeps the order; a
