@@ -1,4 +1,4 @@
-"""Measures for how long the event loop's thread has computed, or has waited for a processor.
+"""Measures for how long the process has computed, or has waited for a processor.
 
 That tells a busy machine from a process that stood still (R22). Only Linux reports the wait for a processor.
 """
@@ -7,9 +7,18 @@ from __future__ import annotations
 
 import os
 import time
+from operator import sub
 from pathlib import Path
+from typing import NamedTuple
 
 _STATISTICS = Path("/proc/thread-self/schedstat")  # Its second number is the time in the run queue, in nanoseconds.
+RUN_MS_MIN = 5.0  # A shorter run says too little about the share of a processor that a thread gets.
+
+
+class _Times(NamedTuple):
+    process_ms: float
+    loop_ms: float
+    queued_ms: float  # The thread of the event loop has waited for a processor for so long.
 
 
 class BusyTime:
@@ -17,19 +26,24 @@ class BusyTime:
 
     def __init__(self) -> None:
         self._file = os.open(_STATISTICS, os.O_RDONLY) if _STATISTICS.exists() else None
-        self._total_ms = self._read_ms()
+        self._last = self._read()
 
     def take_ms(self) -> float:
-        """Returns the busy time since the last call."""
-        before_ms = self._total_ms
-        self._total_ms = self._read_ms()
-        return self._total_ms - before_ms
+        """Returns the busy time since the last call.
+
+        The other threads count, too, because the event loop sleeps while one of them has the interpreter lock. They are taken to
+        wait for a processor in the same proportion as the event loop.
+        """
+        before, self._last = self._last, self._read()
+        process_ms, loop_ms, queued_ms = map(sub, self._last, before)
+        others_ms = process_ms - loop_ms
+        return process_ms + queued_ms + others_ms * queued_ms / max(loop_ms, RUN_MS_MIN)
 
     def close(self) -> None:
         if self._file is not None:
             os.close(self._file)
             self._file = None
 
-    def _read_ms(self) -> float:
+    def _read(self) -> _Times:
         queued_ns = 0 if self._file is None else int(os.pread(self._file, 128, 0).split()[1])
-        return (time.thread_time_ns() + queued_ns) / 1e6
+        return _Times(time.process_time() * 1000, time.thread_time() * 1000, queued_ns / 1e6)

@@ -8,7 +8,7 @@ from math import inf
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.hold import RELEASED, RESERVING, Hold, Waiting
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.errors import Busy, NoMajority, QuorumNotReached
+from ringwise.core.errors import Abandoned, Busy, NoMajority, QuorumNotReached
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -40,11 +40,13 @@ class HoldTimers(NodeProtocol):
             hold.progress = None
             return min(due_ms, since_ms + renewal_ms)
         self._wait_for_progress(hold, now_ms - since_ms)
-        if now_ms >= since_ms + DEADLINE_TIMEOUTS * self._config.request_timeout_ms:
+        usual_deadline_ms = since_ms + DEADLINE_TIMEOUTS * self._config.request_timeout_ms
+        if now_ms >= usual_deadline_ms:
             self._refuse_late(hold)
+            self._refuse_abandoned(hold)
         old = takewhile(lambda each: each.arrived_ms + self._config.request_timeout_ms <= now_ms, hold.waiting)
         deadlines_ms = (self._deadline_ms(hold.slot, each) for each in old)
-        return min(due_ms, now_ms + self._progress_ms, *deadlines_ms)
+        return min(due_ms, now_ms + self._progress_ms, self._timers.first(usual_deadline_ms), *deadlines_ms)
 
     def _wait_for_progress(self, hold: Hold, waited_ms: float) -> None:
         """While the steps of other nodes follow each other, those that wait get more time, as behind a long step."""
@@ -68,6 +70,13 @@ class HoldTimers(NodeProtocol):
         for each in late:
             too_few = NoMajority if each.level.synced else QuorumNotReached
             each.sink.failed(each.index, too_few(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
+
+    def _refuse_abandoned(self, hold: Hold) -> None:
+        """R22: a slow node waits for longer than the sender of a step. So it answers in time, and the sender may ask again."""
+        abandoned = [each for each in hold.waiting if each.is_abandoned()]
+        hold.drop(abandoned)
+        for each in abandoned:
+            each.sink.failed(each.index, Abandoned())
 
     def is_late(self, slot: int, waiting: Waiting) -> bool:
         return self._deadline_ms(slot, waiting) <= self._now.now_ms
