@@ -86,6 +86,28 @@ def test_a_del_waits_for_slow_owners_although_the_node_that_forwards_it_runs_on_
     assert cluster.finish([client])[-1].reply == 1
 
 
+@pytest.mark.parametrize("name", OPERATIONS)
+@pytest.mark.parametrize("silent_ms", [3_000, 6_500], ids=["it answers", "it hangs"])
+def test_an_owner_that_is_at_long_work_and_slow_gets_the_time_that_it_allows_itself(name, silent_ms):
+    cluster, heard = Cluster(), Heard()
+    node, *owners = cluster.nodes
+    OPERATIONS[name](node, heard, b"k", 0)
+    cluster.step(node)
+    for owner in owners:
+        owner.now.slowness = 5.0
+        end_work = owner.long_steps.keep_busy(slot_of(b"another key"))
+        owner.long_steps._announce()
+        end_work()
+        cluster.step(owner)
+        cluster.carry(cluster.links[owner.id, node.id])
+    for _ in range(silent_ms // 20):
+        pass_without_frames(cluster, 20, delay_ms=0)
+    assert bool(failures(heard)) == (silent_ms > 5_000)
+    cluster.run()
+    cluster.pass_time(10)
+    assert len(heard.outcomes) == 1 and bool(failures(heard)) == (silent_ms > 5_000)
+
+
 def test_slowness_has_a_limit_and_fades():
     now = TurnClock()
 

@@ -184,7 +184,7 @@ def test_a_step_whose_reply_was_missed_in_a_pause_is_not_resent_on_a_new_link():
     node, told = scene.node("d"), []
     for line in ("drop", "a>d", "ForwardReply"), ("d>", "INCR k"), ("pause", "d"), ("tick", 2_500), ("heal",):
         told += scene.command(*line)
-    node.long_steps.receive(None, BusySlots([SLOT]))
+    node.long_steps.receive(scene.links[node.id, scene.ids["a"]], BusySlots([SLOT]))
     for line in ("resume", "d"), ("tick", 20), ("cut", "d"), ("heal",):
         told += scene.command(*line)
     node.forwarding._begin_round(scene.ids["a"], 2)

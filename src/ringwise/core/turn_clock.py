@@ -12,7 +12,8 @@ time when
 If a majority of the members says that this clock is wrong, the node uses their time (core/peers/clock_skew.py).
 
 A node that is short of processor time has not read the answers that wait for it, and its peers are often as slow as itself. So
-it multiplies its timeouts by `slowness` (B3), as Lifeguard does for probes. Only its own delays count, and no silent peer.
+it multiplies its timeouts by `slowness` (B3), as Lifeguard does for probes. A silent peer changes no timeout. But a peer that
+says that it is at long work, and slow, gets as much time for its answers as it allows itself (`timeout_factor`).
 After a pause that is too long for that, it first reads what has come, before it takes a further peer for down.
 """
 
@@ -39,6 +40,7 @@ class TurnClock:
         "_greatest_offset_ms",
         "_majority_offset_ms",
         "_offset_ms",
+        "_peer_slowness",
         "_ran_ms",
         "_resumed_ms",
         "_slept_ms",
@@ -61,6 +63,7 @@ class TurnClock:
         self.wall_ms = 0
         self.now_ms = 0.0
         self.slowness = 1.0
+        self._peer_slowness = 1.0, -inf  # This is the slowness of a peer at long work, and until when it counts.
         self.sleep_ms_max = sleep_ms_max
         self._ran_ms = 0.0  # the last run of the timers
         self._slept_ms = 0.0  # by choice, at most, since then
@@ -111,6 +114,19 @@ class TurnClock:
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
         if self._was_paused or delay_ms >= (SLOWNESS_MAX - 1) * DELAY_MS_PER_TIMEOUT:
             self._was_paused, self._resumed_ms = False, self.now_ms
+
+    def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
+        """Notes the slowness of a peer that is at long work. It counts until that peer's next word is overdue."""
+        slowness = min(SLOWNESS_MAX, slowness)
+        earlier, until_ms = self._peer_slowness
+        if slowness >= earlier or until_ms <= self.now_ms + slowness * timeout_ms:
+            self._peer_slowness = slowness, self.now_ms + slowness * timeout_ms
+
+    @property
+    def timeout_factor(self) -> float:
+        """Returns the factor by which the waits for other nodes are prolonged."""
+        slowness, until_ms = self._peer_slowness
+        return slowness if slowness > self.slowness and self.now_ms < until_ms else self.slowness
 
     def choose_sleep_ms(self, *, awaits_answers: bool) -> float:
         """How long the timers may rest after this run. If idle nodes watched their slowness closely, many of them on one

@@ -772,6 +772,7 @@ class BusySlots(_Message, frozen=True, tag=110):
     """The sender is running long steps in these slots (core/store/long_steps.py)."""
 
     slots: list[int]
+    slowness: float = 1.0  # The sender prolongs its own timeouts by this factor (B3).
 
 
 class KeyCounts(_Message, frozen=True, tag=75):

@@ -79,6 +79,9 @@ class Peers:
         """Whether any request with a deadline is unanswered."""
         return any(self._outstanding.values())
 
+    def owes_answer(self, peer: NodeId) -> bool:
+        return bool(self._outstanding.get(peer))
+
     def has_pending(self, last_id: int) -> bool:
         """Whether a request with an id up to this one is unanswered."""
         sent = (request for requests in self._outstanding.values() for request in requests.values())
@@ -321,7 +324,7 @@ class Peers:
         A request that is twice as old is forgotten, because its sender has given up. Otherwise one lost answer would make the
         peer late as long as the link stands.
         """
-        now_ms, timeout_ms, due_ms = self.now.now_ms, self._config.request_timeout_ms * self.now.slowness, inf
+        now_ms, timeout_ms, due_ms = self.now.now_ms, self._config.request_timeout_ms * self.now.timeout_factor, inf
         may_be_late: Container[NodeId] = self.late if self.now.is_resuming else self._outstanding
         self.late, self.quiet = set(self.silent), []
         quiet_ms = now_ms - QUIET_SHARE * timeout_ms

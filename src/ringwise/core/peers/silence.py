@@ -74,7 +74,7 @@ class SilentPeers:
 
     def _go_on(self, peer: NodeId, silence: _Silence) -> float:
         peers, now_ms = self._peers, self._now.now_ms
-        timeout_ms = self._config.request_timeout_ms * self._now.slowness
+        timeout_ms = self._config.request_timeout_ms * self._now.timeout_factor
         if now_ms - silence.probed_ms >= QUIET_SHARE * timeout_ms and silence.link.ready():
             silence.probed_ms = now_ms
             no_keys = Read(silence.id, self._topology.epoch, False, [], [], [], background=True)

@@ -1,11 +1,13 @@
 """A write with whole large collections, as after a COPY, waits until a worker has made their indexes (B6).
 
 That takes half a second for 100,000 members. Later writes of the same keys wait behind it, and their slots are busy meanwhile.
+One worker at a time does this work, since each further one would take the interpreter lock from the event loop.
 To all else, these are frames that come late.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -38,6 +40,7 @@ class LargeWrites(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.waiting: list[_Waiting] = []
+        self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 
     def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
         """Returns whether the write has to wait. Then `store` gets its chunk later, with the indexes."""
@@ -52,10 +55,19 @@ class LargeWrites(NodeProtocol):
         self.waiting.append(write)
         if is_large:
             ends = [self._long_steps.keep_busy(slot) for slot in set(chunk.slots)]
-            self._store.compute(partial(_indexed, chunk), partial(self._made, write, ends))
+            self._unindexed.append((write, ends))
+            if len(self._unindexed) == 1:
+                self._index_next()
         return True
 
-    def _made(self, write: _Waiting, ends: list[Callable[[], None]], chunk: Chunk | BaseException) -> None:
+    def _index_next(self) -> None:
+        write, _ = self._unindexed[0]
+        self._store.compute(partial(_indexed, write.sent), self._made)
+
+    def _made(self, chunk: Chunk | BaseException) -> None:
+        write, ends = self._unindexed.popleft()
+        if self._unindexed:
+            self._index_next()
         for end in ends:
             end()
         if isinstance(chunk, BaseException):  # it gets no answer, and the node's status tells the mistake

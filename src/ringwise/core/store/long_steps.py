@@ -2,6 +2,7 @@
 
 A node tells all members of its long steps, again and again. While a slot is *busy* so, no deadline runs for what has to wait for
 such a step: other steps, exclusions, and forwarded requests. If the node dies, hangs or is cut off, they run again.
+It also tells how slow it is, because requests about other slots may wait behind that work, unread.
 """
 
 from __future__ import annotations
@@ -83,7 +84,9 @@ class LongSteps:
         """Returns the same as `since_ms`, for a wait in any slot."""
         return self._now.now_ms if self._running else max([began_ms, *self._busy_ms.values()])
 
-    def receive(self, _link: Link, message: BusySlots) -> None:
+    def receive(self, link: Link, message: BusySlots) -> None:
+        if self._peers.owes_answer(link.peer):
+            self._now.note_slow_peer(message.slowness, self._timeout_ms)
         self._busy_ms.update(dict.fromkeys(message.slots, self._now.now_ms))
         self._timer.at(self._forget_ms)
         self.announced.notify()
@@ -98,6 +101,6 @@ class LongSteps:
         if now_ms >= self._told_ms + tell_ms:
             self._told_ms = now_ms
             for peer in self._topology.members:
-                self._peers.post_over_any_link(peer, BusySlots(sorted(self._running)))
+                self._peers.post_over_any_link(peer, BusySlots(sorted(self._running), self._now.slowness))
             self.announced.notify()
         return self._told_ms + tell_ms
