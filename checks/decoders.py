@@ -73,6 +73,7 @@ from ringwise.core.errors import BadContext, Failure, NotANumber, RecordDamaged,
 from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
 from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.keyspace import named_slots
 from ringwise.core.operations import stream_groups, streams
 from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
@@ -307,6 +308,15 @@ def mark_file() -> Decoder:
         return xxh3_64_digest(body) + len(body).to_bytes(4, "big") + body
 
     return Decoder([disk.read("marks").rstrip(b"\0")], decode, (StorageError,), True, repair)
+
+
+@covers("core/keyspace/named_slots.py")
+def named_slots_file() -> Decoder:
+    def repair(data: bytes) -> bytes:
+        return xxh3_64_digest(data[8:]) + data[8:]
+
+    sample = named_slots.encode_file(0b1011, [(1_700_000_000_000, 1 << 100)])
+    return Decoder([sample], named_slots.decode_file, (ValueError,), True, repair)
 
 
 @covers("core/cluster/paxos.py")

@@ -872,6 +872,12 @@ class DiskReport(_Message, frozen=True, tag=170):
     can_free: bool = False  # The sender has flushed data there, which it erases when the room gets short (S13).
 
 
+class NameSlots(_Message, frozen=True, tag=195):
+    """Says that a client takes the receiver as the primary of these slots (core/keyspace/named_slots.py)."""
+
+    slots: bytes  # It has a bit for each slot, the lowest first.
+
+
 class Absence(_Message, frozen=True, tag=171):
     """Tells the first live member which members are down, while healing is on (core/rebalancing/healer.py)."""
 
