@@ -33,6 +33,7 @@ from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace.key_counts import BucketKeys
+from ringwise.core.keyspace.named_slots import NamedSlots
 from ringwise.core.keyspace.scan import Done, Page
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach, WideStep, _OneDraft
@@ -252,6 +253,7 @@ class FakeNode:
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.member = MEMBERS[me]
+        self.named_slots = NamedSlots(peers, self.topology, self.loader.read_pages)
         self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
         self.forwarding: Any = SimpleNamespace(receipts=SimpleNamespace(queues=set()))
         self.waiters: Any = SimpleNamespace(

@@ -83,7 +83,7 @@ from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
-from ringwise.storage.identity import TOPOLOGY_FILE, Identity, open_identity
+from ringwise.storage.identity import NAMED_SLOTS_FILE, TOPOLOGY_FILE, Identity, open_identity
 from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.set_aside import finish_setting_aside, outdated_name, set_aside
 from ringwise.storage.store import Store, StoreConfig
@@ -260,6 +260,11 @@ class Process:
         )
         node.copy_guard.start(mark_file, secrets.token_bytes)
         flushed.resume(node.topology.epoch)
+        node.named_slots.start(
+            disk.read(NAMED_SLOTS_FILE) if NAMED_SLOTS_FILE in disk.names() else None,
+            partial(disk.replace, NAMED_SLOTS_FILE),
+            log.LimitedWarning("slots_file_failed").log,
+        )
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen
         self._moves = 0  # of members, that the dialers have followed
