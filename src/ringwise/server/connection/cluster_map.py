@@ -1,10 +1,12 @@
-"""The map that a node gives to clients in cluster mode: one node for each slot, and one node that lists the keys.
+"""The map that a node gives to clients in cluster mode: one node for each slot, and one node that counts the keys.
 
 Ringwise has no primaries, but these clients want one for each slot. They get the most preferred owner that is up and does not
 leave. The map has only owners in the data centre of the node (R10).
 
-A client sends SCAN, KEYS and DBSIZE to all primaries of its map, and adds up the replies. No node can tell how old that map is,
-so the nodes cannot divide the keys among them. The oldest member lists all keys on its cluster port, and the others none.
+A primary answers SCAN with the keys of its slots. It is told of each map that a client gets (core/keyspace/named_slots.py).
+
+KEYS and DBSIZE are not divided, because some clients ask only the first node of their map, and others add up the replies of all.
+The *lister* answers them for all keys. That is the oldest member, on its cluster port.
 
 Invariant: every map has an address that lists all keys, however the cluster changes later. It is the cluster port of the oldest
 member of the data centre, which stays the oldest for as long as it is a member. A map without that member has the ordinary port
@@ -13,11 +15,16 @@ of another one.
 
 from __future__ import annotations
 
+from functools import cached_property
 from itertools import groupby, islice
+from math import inf
 
 from ringwise.core.cluster.document import Member, NodeId, PreferenceList
 from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.keyspace.named_slots import slots_between
 from ringwise.server.node_interface import Node, document_of, is_up, members_up
+
+NAME_AGAIN_MS = 1_000.0  # A map that clients keep asking for is told to its primaries once in this time.
 
 Range = tuple[int, int, PreferenceList]
 
@@ -51,18 +58,33 @@ class ClusterMap:
         self.primaries = {owners[0] for owners in self._ordered.values()}
         self._live = self.primaries & up
         self.lister = next(filter((self._live or self.primaries).__contains__, members))
-        self._stand_in = self.lister if self._elders(self.lister) else None
+        self._stand_in = self.lister if self.elders(self.lister) else None
+        self._named_ms = -inf
 
-    def _elders(self, member: NodeId) -> list[NodeId]:
-        """The older members in the same data centre."""
+    def name_primaries(self, node: Node) -> None:
+        """Tells the primaries that a client gets this map."""
+        if node.now.now_ms >= self._named_ms + NAME_AGAIN_MS:
+            self._named_ms = node.now.now_ms
+            node.named_slots.name(self.slots_by_primary)
+
+    @cached_property
+    def slots_by_primary(self) -> dict[NodeId, int]:
+        """Returns the slots of each primary, as an integer with a bit for each slot."""
+        slots = dict.fromkeys((member for member in self.members if member in self.primaries), 0)
+        for first, last, owners in self.ranges():
+            slots[owners[0]] |= slots_between(first, last)
+        return slots
+
+    def elders(self, member: NodeId) -> list[NodeId]:
+        """Returns the older members in the same data centre."""
         if member not in self.members:
             return []
         neighbours = [each.id for each in self.members.values() if each.dc == self.members[member].dc]
         return neighbours[: neighbours.index(member)]
 
     def listers_before(self, member: NodeId) -> list[NodeId]:
-        """The older live primaries. A member lists all keys on its cluster port if there is none."""
-        return [each for each in self._elders(member) if each in self._live]
+        """The older live primaries. If there is none, a member answers KEYS and DBSIZE on its cluster port."""
+        return [each for each in self.elders(member) if each in self._live]
 
     def primary(self, slot: int) -> NodeId:
         return self._ordered[self._local[slot]][0]

@@ -6,16 +6,19 @@ a sample of the commands, and serves all others.
 Invariants
 * A command that got MOVED was not run.
 * No loops: within `SLOT_PAUSE_MS`, a node redirects a slot on one connection only, and serves each command that comes back.
+  A command of redis-py is served after `RELOADING_MOVES` redirects.
 * B2: meanwhile, the connection's later commands for that slot get MOVED too, so that they do not overtake it.
 * Nothing between MULTI and EXEC is redirected.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import NamedTuple
 
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.cluster.ring import slot_of
+from ringwise.core.keyspace.named_slots import slots_between
 from ringwise.server.connection.cluster_map import ClusterMap, cluster_port
 from ringwise.server.connection.session import Session
 from ringwise.wire.replies import error
@@ -27,6 +30,8 @@ CONNECTION_PAUSE_MS = 50.0
 SLOT_PAUSE_MS = 2000.0
 PIPELINE_MS = 60_000.0  # the longest pipeline of redis-py that stays in order
 AWAITED_MAX = 1024
+# redis-py reads the map again after so many MOVED. Each pipeline counts for itself, so one command has to get them all.
+RELOADING_MOVES = 5
 # Jedis and ioredis hand a MOVED in a pipeline to the program. Such libraries are redirected when they send a command alone.
 FOLLOW_IN_PIPELINES = ("redis-py", "node-redis", "Lettuce")
 
@@ -34,7 +39,7 @@ FOLLOW_IN_PIPELINES = ("redis-py", "node-redis", "Lettuce")
 class _Redirect(NamedTuple):
     reply: bytes
     end_ms: float
-    awaited: set[int]  # hashes of the commands that got the reply, and have not come back
+    awaited: Counter[int]  # by hash: how often each command has got the reply. A command that is served leaves
 
 
 class ClusterSession(Session):
@@ -78,18 +83,19 @@ class ClusterSession(Session):
             del self._redirects[oldest]
 
     def _redirect(self, arguments: Request, may_repeat: bool) -> None:
-        """Answers MOVED, unless the command comes back after one."""
+        """Answers MOVED, unless the command has had it often enough."""
         slot, command = self._slot_of(arguments), hash(tuple(arguments))
         reply, _, awaited = self._redirects[slot]
         is_full = len(awaited) == AWAITED_MAX
-        if may_repeat and (command in awaited or is_full):
-            awaited.discard(command)
+        moves = RELOADING_MOVES if "-py" in self.library_name else 1
+        if may_repeat and (awaited[command] >= moves or is_full):
+            awaited.pop(command, None)
             if is_full or not awaited:
                 del self._redirects[slot]
             Session._run(self, [arguments])
             return
         if may_repeat and not is_full:  # redis-py learns nothing in a pipeline, so its first repetition gets MOVED too
-            awaited.add(command)
+            awaited[command] += 1
         self._new_batch().fill(0, reply)
 
     def _slot_of(self, arguments: Request) -> int | None:
@@ -131,7 +137,8 @@ class ClusterSession(Session):
     def _begin_redirect(self, cluster: ClusterMap, slot: int) -> None:
         now_ms = self.now.now_ms
         end_ms = self.clients.slots_paused[slot] = now_ms + SLOT_PAUSE_MS
-        self._redirects[slot] = _Redirect(self._reply(cluster, slot), end_ms, set())
+        self._redirects[slot] = _Redirect(self._reply(cluster, slot), end_ms, Counter())
+        cluster.name_primaries(self.node)
         self._primaries = cluster.primaries
         self._paused_until_ms = now_ms + CONNECTION_PAUSE_MS
 
@@ -142,8 +149,9 @@ class ClusterSession(Session):
             # From version 7 on, any MOVED makes it read the map. Earlier ones fail the command if they do not know the address.
             target = cluster.members[self.node.id]
             port = cluster_port(target)
-        elif ("-py" in library or not library) and (self.reads_replicas or not cluster.listers_before(self.node.id)):
+        elif "-py" in library or not library:
             # If the target was a replica of the slot, redis-py takes the former primary for a replica, and does not scan it.
-            # That must not happen to the lister. Slot 0 has no replicas in any map (admin/cluster.py).
+            # Slot 0 has no replicas in any map (admin/cluster.py).
             slot = 0
+            self.node.named_slots.name({target.id: slots_between(slot, slot)})
         return error(f"MOVED {slot} {target.public_host}:{port}")

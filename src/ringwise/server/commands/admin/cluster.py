@@ -62,13 +62,25 @@ def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], No
     return run
 
 
-@cached
-def slots(call: Call, cluster: ClusterMap) -> Value:
-    """Ranges with their primary, then the other owners that are up: Redis, too, omits replicas that are down.
+def slot_map(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
+    """As `cached`, for a reply from which a client learns the primaries. Ringwise's own tools only look for the members."""
+    reply = cached(describe)
 
-    redis-py takes a node for a primary or a replica by its first place in this list, and asks only primaries for their keys. So
-    the list begins with the first slot of each primary, without replicas. The lister is the very first: redis-py sends KEYS and
-    DBSIZE to that node alone.
+    def run(call: Call) -> None:
+        if call.client.name != ADMIN_CLIENT_NAME:
+            call.client.clients.map_of(call.node).name_primaries(call.node)
+        reply(call)
+
+    return run
+
+
+@slot_map
+def slots(call: Call, cluster: ClusterMap) -> Value:
+    """Returns the ranges with their primary, and then the other owners that are up: Redis, too, omits replicas that are down.
+
+    A client scans only primaries. redis-py takes the role of a node from its first mention in this list, and coredis from its
+    last. So the list begins with the first slot of each primary, and ends with the last slot of each, all without replicas.
+    The lister is the very first, because redis-py sends KEYS and DBSIZE to that node alone.
     """
 
     def describe(member: NodeId, port: int) -> Value:
@@ -76,25 +88,26 @@ def slots(call: Call, cluster: ClusterMap) -> Value:
             encode([cluster.members[member].public_host, port, member_name(member), []], call.client.protocol)
         )
 
-    seen: set[NodeId] = set()
     described = {member: describe(member, cluster.port(member)) for member in cluster.members}
-    replicas = {member for member in cluster.primaries if is_up(call.node, member)}
-    heads: list[Value] = []
-    rest: list[Value] = []
-    for first, last, owners in cluster.ranges():
-        begin = first
-        if owners[0] not in seen:
-            seen.add(owners[0])
-            head: Value = [first, first, describe(owners[0], cluster.listing_port(owners[0]))]
-            heads.insert(0 if owners[0] == cluster.lister else len(heads), head)
-            begin += 1
-        if begin <= last:
-            copies = (owner for owner in owners[1:] if owner in replicas)
-            rest.append([begin, last, described[owners[0]], *(described[owner] for owner in copies)])
-    return heads + rest
+    lowest = {member: (own & -own).bit_length() - 1 for member, own in cluster.slots_by_primary.items()}
+    highest = {member: own.bit_length() - 1 for member, own in cluster.slots_by_primary.items()}
+    # A primary with a single slot has only one entry of its own, so it is never mentioned as a replica.
+    with_tail = [member for member in lowest if lowest[member] < highest[member]]
+    replicas = {member for member in with_tail if is_up(call.node, member)}
+    heads: list[Value] = [
+        [lowest[member], lowest[member], describe(member, cluster.listing_port(member))]
+        for member in sorted(lowest, key=cluster.lister.__ne__)
+    ]
+    middle: list[Value] = []
+    for first, last, (primary, *others) in cluster.ranges():
+        begin, end = max(first, lowest[primary] + 1), min(last, highest[primary] - 1)
+        if begin <= end:
+            middle.append([begin, end, described[primary], *(described[each] for each in others if each in replicas)])
+    tails: list[Value] = [[highest[member], highest[member], described[member]] for member in with_tail]
+    return heads + middle + tails
 
 
-@cached
+@slot_map
 def shards(call: Call, cluster: ClusterMap) -> Value:
     node = call.node
     described: dict[tuple[NodeId, bool], Value] = {
@@ -137,12 +150,12 @@ def nodes(call: Call) -> None:
     (_primary_nodes if call.client.library_name.startswith("Lettuce") else _all_nodes)(call)
 
 
-@cached
+@slot_map
 def _all_nodes(call: Call, cluster: ClusterMap) -> Value:
     return _node_lines(call.node, cluster, {member.id: cluster_port(member) for member in cluster.members.values()})
 
 
-@cached
+@slot_map
 def _primary_nodes(call: Call, cluster: ClusterMap) -> Value:
     shown = {*cluster.primaries, call.node.id}  # it needs the line of the node that it asks
     return _node_lines(

@@ -1,6 +1,6 @@
 """Commands on all keys of a bucket: SCAN, KEYS, RANDOMKEY, DBSIZE. They ask the whole cluster, page by page.
 
-On the cluster port, listing.py decides which node answers.
+On the cluster port, listing.py decides which node answers for which keys.
 
 A page of the node is a turn's work. A command asks for each further page in a turn of its own, so that other connections are
 served in between, and ends when its connection is closed. As in Redis, earlier commands of the connection are done first, and
@@ -20,6 +20,8 @@ from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
 from ringwise.core.fibers import wait
+from ringwise.core.keyspace.named_slots import EVERY_SLOT
+from ringwise.core.keyspace.scan import Page
 from ringwise.core.store.counts import Counts
 from ringwise.server.commands.collections.pages import ScanOptions
 from ringwise.server.commands.keys.key_info import type_of
@@ -39,13 +41,14 @@ READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
 COUNT_AT_PAGES = 1, 100, 1_000  # DBSIZE asks again, since the owners may only have waited for a long transaction.
 
 
-def scan(call: Call, cursor: int, options: ScanOptions) -> Value:
+def scan(call: Call, cursor: int, options: ScanOptions, slots: int) -> Value:
+    """Returns the next cursor, and a page of the keys in `slots`, which has a bit for each slot."""
     now, walk = call.node.now, Walk(call, cursor, pattern=options.match)
     count = asked = min(options.count, PAGE_NAMES_MAX)
     found: list[Value] = []
     alive = names = 0  # `alive` includes keys of other types: as in Redis, the client asks again for more
     end_ms = now.now_ms + SCAN_MS
-    while page := walk.page(asked, not options.type):
+    while page := _page_in(slots, walk, asked, not options.type):
         alive, names = alive + len(page.found), names + asked
         found += [
             key
@@ -57,6 +60,22 @@ def scan(call: Call, cursor: int, options: ScanOptions) -> Value:
         # As many as contain the missing keys, if the same share of them is alive as so far.
         asked = min(walk.names_max, PAGE_NAMES_MAX - alive, max(1, names * (count - alive) // max(1, alive)))
     return [b"%d" % walk.cursor, found]
+
+
+def _page_in(slots: int, walk: Walk, names: int, names_only: bool) -> Page | None:
+    """Returns the next page with only the keys of these slots, or None after the last. It skips the slots before them."""
+    if slots == EVERY_SLOT or walk.is_over:
+        return walk.page(names, names_only)
+    if len(walk.call.node.bucket.slots) == SLOTS:  # else any page may have such keys
+        slot = walk.cursor >> POSITION_BITS
+        ahead = slots >> slot
+        if not ahead:
+            walk.cursor = 0
+            return None
+        next_slot = slot + (ahead & -ahead).bit_length() - 1
+        walk.cursor = max(walk.cursor, next_slot << POSITION_BITS)
+    page = walk.page(names, names_only)
+    return page and Page(page.cursor, [(key, record) for key, record in page.found if slots >> slot_of(key) & 1])
 
 
 def keys(call: Call, pattern: bytes) -> Value:

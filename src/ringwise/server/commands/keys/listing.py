@@ -1,7 +1,13 @@
-"""SCAN, KEYS and DBSIZE on the cluster port: one node of a client's map lists all keys (connection/cluster_map.py)."""
+"""SCAN, KEYS and DBSIZE on the cluster port, whose clients ask several nodes (connection/cluster_map.py).
+
+Each primary answers SCAN for its slots, as in Redis Cluster. One member answers KEYS and DBSIZE for all keys.
+"""
 
 from __future__ import annotations
 
+from math import inf
+
+from ringwise.core.keyspace.named_slots import EVERY_SLOT
 from ringwise.server.commands.collections.pages import Cursor, ScanOptions
 from ringwise.server.commands.keys import keyspace
 from ringwise.server.execute.call import Call
@@ -11,18 +17,7 @@ from ringwise.wire.replies import Value
 
 @planned
 def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Value:
-    """In doubt, a node lists all keys: a scan may repeat a key, but not miss one. Any node finishes a scan that has begun."""
-    client = call.client
-    if client.on_cluster_port:
-        cluster = client.clients.map_of(call.node)
-        # ioredis forgets a node whose connection breaks. So a member that was down since this client connected does not count.
-        relies_on_other = any(
-            call.node.linked_since.get(member, 0) <= client.connected_ms
-            for member in cluster.listers_before(call.node.id)
-        )
-        if relies_on_other and not cursor:
-            return [b"0", []]
-    return keyspace.scan(call, cursor, options)
+    return keyspace.scan(call, cursor, options, _scanned_slots(call))
 
 
 @planned
@@ -33,6 +28,23 @@ def keys(call: Call, pattern: bytes) -> Value:
 @planned
 def dbsize(call: Call) -> Value:
     return keyspace.dbsize(call) if _lists_keys(call) else 0
+
+
+def _scanned_slots(call: Call) -> int:
+    """Returns the slots that the client may expect from this node. In doubt, these are all: a scan must not miss a key."""
+    client, node = call.client, call.node
+    if not client.on_cluster_port:
+        return EVERY_SLOT
+    cluster = client.clients.map_of(node)
+    # ioredis forgets a node whose connection breaks. So a member that was down since this client connected does not count.
+    relies_on_elder = any(
+        node.linked_since.get(member, 0) <= client.connected_ms for member in cluster.listers_before(node.id)
+    )
+    if node.id not in cluster.members or (cluster.elders(node.id) and not relies_on_elder):
+        return EVERY_SLOT
+    # Without redirects, a client never learns that its map is old. So it gets all slots that were ever named.
+    since_ms = 0 if client.clients.next_sample_ms == inf else client.connected_ms
+    return cluster.slots_by_primary.get(node.id, 0) | node.named_slots.listed(since_ms)
 
 
 def _lists_keys(call: Call) -> bool:
