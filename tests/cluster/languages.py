@@ -6,6 +6,8 @@ import fcntl
 import os
 import shutil
 import subprocess
+import sys
+import zlib
 from pathlib import Path
 
 import pytest
@@ -38,6 +40,15 @@ def _run_all(folder: Path, commands: tuple[list[str], ...]) -> None:
             pytest.fail(f"{' '.join(command)} did not end within {INSTALL_TIMEOUT_S} s")
         if done.returncode:
             pytest.fail(f"{' '.join(command)}: {(done.stderr or done.stdout).strip()[-500:]}")
+
+
+def python_folder() -> Path:
+    """Returns the folder with the Python clients that cannot be in .venv. The program that runs them is beside it."""
+    requirements = (CLIENTS / "python" / "requirements.txt").read_bytes()
+    target = f"packages-{sys.implementation.cache_tag}-{zlib.crc32(requirements):x}"
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--requirement", "requirements.txt", "--target", target]
+    is_installed = (CACHE / "python" / target).exists()
+    return install("python", sys.executable, *([] if is_installed else [pip])) / target
 
 
 def node_folder() -> Path:

@@ -1,76 +1,18 @@
-"""Real clients with default settings follow a cluster through a join, a death, a restart and a leave.
-
-Clients of other languages are programs (tests/clients/) that answer each line on stdin with one line, or with `error …`:
-
-    use VALUE KEY…    sets and gets each key: `ok`, or a line that begins with `wrong` if it read an outdated value
-    scan              all keys, as the library scans a cluster
-"""
+"""Real clients with default settings follow a cluster through a join, a death, a restart and a leave."""
 
 import random
-import subprocess
 import time
-from contextlib import contextmanager
 from itertools import count
 
 import pytest
 import redis
-from harness.go import GO_BUILD
-from tests.cluster.languages import install, node_folder
+from tests.cluster.cluster_clients import connect
 
 from ringwise.client import Client, routing
 
 from .conftest import Cluster, until
 
 KEYS = sorted(f"key:{number}" for number in range(200))
-
-
-def program_of(library):
-    if library in ("ioredis", "node-redis"):
-        return ["node", node_folder() / "follow.js", library]
-    if library == "go-redis":
-        return [install("go", "go", [*GO_BUILD, "-o", "follower", "./follow"]) / "follower"]
-    jars = "target/dependency/*"
-    maven = ["mvn", "-q", "-B", "dependency:copy-dependencies"]
-    folder = install("java", "mvn", maven, ["javac", "-cp", jars, "Follow.java"])
-    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{folder}:{folder / jars}", "Follow", library]
-
-
-@contextmanager
-def other_language(library, port):
-    def ask(*words):
-        print(*words, file=process.stdin, flush=True)
-        line = process.stdout.readline()
-        assert line, "the program has ended"
-        return line.split()
-
-    command = [*program_of(library), str(port)]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield ask
-        finally:
-            process.kill()
-
-
-@contextmanager
-def redis_py(library, port):
-    def use(value, *keys):
-        if library == "redis-py":
-            return [client.set(key, value) and client.get(key) for key in keys]
-        pipeline = client.pipeline()
-        for key in keys:
-            pipeline.set(key, value).get(key)
-        return pipeline.execute()[1::2]
-
-    def ask(request, *words):
-        try:
-            if request == "scan":
-                return list(client.scan_iter())
-            return ["ok" if set(use(*words)) == {words[0]} else "wrong"]
-        except redis.RedisError as error:
-            return ["error", repr(error)]
-
-    with redis.RedisCluster("127.0.0.1", port, decode_responses=True) as client:
-        yield ask
 
 
 def is_used(cluster, node):
@@ -90,7 +32,7 @@ def others(*libraries):
     "library", ["redis-py", *others("redis-py-pipelines", "ioredis", "node-redis", "go-redis", "jedis", "lettuce")]
 )
 def test_a_cluster_client_follows_the_members(library, cluster):
-    """n1 is the one that dies and leaves: it is the client's seed, and lists the keys."""
+    """n1 is the one that dies and leaves: it is the client's seed, and the oldest member."""
     values, rng = count(), random.Random(0)
 
     def use(may_fail=False):
@@ -112,15 +54,15 @@ def test_a_cluster_client_follows_the_members(library, cluster):
         print(f"{time.monotonic() - began_s:.1f} s for {what}")
         assert time.monotonic() - began_s < 45, "a command waited for its timeout"
 
-    with (redis_py if library.startswith("redis-py") else other_language)(library, cluster.port) as ask:
+    with connect(library, cluster.port) as ask:
         assert ask("use", "first", *KEYS) == ["ok"]
         assert sorted(ask("scan")) == KEYS
         cluster.command("dev", "add")
-        assert sorted(ask("scan")) == KEYS
+        assert scan()
         wait_for_moves(cluster)
-        assert sorted(ask("scan")) == KEYS, "with the old map"
+        assert scan(), "with the old map"
         wait(lambda: use() and is_used(cluster, 4), "the new node to be used")
-        assert sorted(ask("scan")) == KEYS
+        assert scan()
 
         cluster.kill(1)
         wait(lambda: scan() & use(may_fail=True), "the dead node to be given up")

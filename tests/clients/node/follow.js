@@ -1,5 +1,6 @@
 // ioredis or node-redis in cluster mode, with default settings: node follow.js LIBRARY PORT.
-// tests/cluster/test_following.py describes the requests on stdin.
+// tests/cluster/cluster_clients.py describes the requests on stdin.
+const { once } = require("node:events");
 const readline = require("node:readline");
 
 const [library, port] = process.argv.slice(2);
@@ -8,13 +9,15 @@ const TICK_MS = 100;
 
 async function ioredis() {
   const client = new (require("ioredis").Cluster)([{ host: "127.0.0.1", port }]);
-  return [client, () => client.nodes("master").map((node) => node.scanStream())];
+  await once(client, "ready");
+  return [client, async () => client.nodes("master"), (node) => node.scanStream(), (node) => node.dbsize()];
 }
 
 async function nodeRedis() {
   const client = require("redis").createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }] });
   await client.on("error", console.error).connect();
-  return [client, () => client.masters.map(async (node) => (await client.nodeClient(node)).scanIterator())];
+  const primaries = () => Promise.all(client.masters.map((node) => client.nodeClient(node)));
+  return [client, primaries, (node) => node.scanIterator(), (node) => node.dbSize()];
 }
 
 // Several requests at a time, as in a web server.
@@ -29,10 +32,15 @@ async function use(client, value, keys) {
   return (await Promise.all([work(), work(), work(), work()])).find(Boolean) ?? "ok";
 }
 
-async function scan(scans) {
+async function list(request, primaries, pagesOf, sizeOf) {
   const keys = [];
-  for (const pages of scans()) for await (const page of await pages) keys.push(...page);
-  return keys.join(" ");
+  let size = 0;
+  for (const node of await primaries()) {
+    if (request === "dbsize") size += await sizeOf(node);
+    else if (request === "keys") keys.push(...(await node.keys("*")));
+    else for await (const page of pagesOf(node)) keys.push(...page);
+  }
+  return request === "dbsize" ? `${size}` : keys.join(" ");
 }
 
 // node-redis has no timeout of its own. This one counts ticks, so that it leaves out the time in which the program computes:
@@ -43,10 +51,10 @@ async function late() {
 }
 
 (async () => {
-  const [client, scans] = await (library === "ioredis" ? ioredis() : nodeRedis());
+  const [client, ...listing] = await (library === "ioredis" ? ioredis() : nodeRedis());
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const [request, value, ...keys] = line.split(" ");
-    const reply = request === "use" ? use(client, value, keys) : scan(scans);
+    const reply = request === "use" ? use(client, value, keys) : list(request, ...listing);
     console.log(await Promise.race([reply, late()]).catch((error) => `error ${error}`));
     keys.length = 0; // ends the workers that are left
   }

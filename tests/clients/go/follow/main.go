@@ -1,4 +1,4 @@
-// go-redis in cluster mode, with default settings. tests/cluster/test_following.py describes the requests on stdin.
+// go-redis in cluster mode, with default settings. tests/cluster/cluster_clients.py describes the requests on stdin.
 package main
 
 import (
@@ -26,12 +26,17 @@ func use(client *redis.ClusterClient, value string, keys []string) (string, erro
 	return "ok", nil
 }
 
-func scan(client *redis.ClusterClient) (string, error) {
+func list(client *redis.ClusterClient, request string) (string, error) {
 	var keys []string
 	var lock sync.Mutex
 	err := client.ForEachMaster(ctx, func(ctx context.Context, node *redis.Client) error {
 		lock.Lock()
 		defer lock.Unlock()
+		if request == "keys" {
+			found, err := node.Keys(ctx, "*").Result()
+			keys = append(keys, found...)
+			return err
+		}
 		pages := node.Scan(ctx, 0, "", 0).Iterator()
 		for pages.Next(ctx) {
 			keys = append(keys, pages.Val())
@@ -48,8 +53,11 @@ func main() {
 		var err error
 		if words := strings.Fields(lines.Text()); words[0] == "use" {
 			reply, err = use(client, words[1], words[2:])
+		} else if words[0] == "dbsize" {
+			size := client.DBSize(ctx)
+			reply, err = fmt.Sprint(size.Val()), size.Err()
 		} else {
-			reply, err = scan(client)
+			reply, err = list(client, words[0])
 		}
 		if err != nil {
 			reply = "error " + err.Error()
