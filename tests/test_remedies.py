@@ -15,7 +15,7 @@ FOLLOWED, WITHOUT_REMEDY = TABLE["followed"], TABLE["without_remedy"]
 # Where messages are made: the file or directory, the function or variable in it ("": any), and the end of the called name.
 PLACES = [
     ("", "", "onditions.set"),
-    *(("admin/cluster_status.py", name, "lines.append") for name in ("_attention", "_member_warnings")),
+    *(("admin/cluster_status.py", name, "lines.append") for name in ("_attention", "_notes", "_member_warnings")),
     ("runtime/", "", "StartError"),
     ("runtime/", "", "CopiedDirectory"),
     ("cli/serve.py", "", "StartError"),

@@ -51,13 +51,15 @@ def test_a_rack_is_critical_if_the_others_lack_a_majority(places, critical):
     assert sorted(rack.name or "-" for rack in critical_racks(in_racks(places))) == critical.split()
 
 
-def test_status_warns_until_a_third_rack_has_nodes(monkeypatch):
+def test_two_racks_get_a_note_that_leaves_the_exit_code_alone(monkeypatch):
     site = site_in("a b a", monkeypatch)
-    (line,) = warnings(site)
-    assert line.startswith("the loss of rack a would leave") and "add nodes in further racks" in line
+    told = site.ringwise("status")
+    assert told.exit_code == 0 and "note: the loss of rack a would leave" in told.stdout
+    (line,) = json.loads(site.ringwise("status", "--json").stdout)["notes"]
+    assert "add nodes in further racks" in line
     add(site, member_in(3, "c"))
     settle(site)
-    assert not warnings(site)
+    assert "rack" not in site.ringwise("status").stdout
 
 
 def come_back_in(site, number, rack, *, is_empty=False):

@@ -66,6 +66,22 @@ def test_a_condition_of_a_node_needs_attention(monkeypatch: pytest.MonkeyPatch) 
     assert CliRunner().invoke(status).exit_code == 0
 
 
+def test_a_note_of_the_members_is_shown_once_and_leaves_the_exit_code_alone(monkeypatch):
+    by_port = connections()
+    monkeypatch.setattr(NodeClient, "call", lambda asked, *words, **_: answer(by_port[asked.port], words))
+    noting = [by_port[member.port].node.conditions for member in MEMBERS[:2]]
+    for conditions in noting:
+        conditions.set_note("tide", "the tide\r\nis high")
+    told = CliRunner().invoke(status)
+    assert told.exit_code == 0 and "note: n0, n1: the tide is high\n" in told.output
+    found = json.loads(CliRunner().invoke(status, ["--json"]).output)
+    assert found["notes"] == ["n0, n1: the tide is high"] and not found["attention"]
+    assert found["members"][0]["notes"] == {"tide": "the tide is high"}
+    for conditions in noting:
+        conditions.clear_note("tide")
+    assert "tide" not in CliRunner().invoke(status).output
+
+
 def test_status_advises_a_grown_cluster_to_regroup_and_the_plan_tells_what_that_moves(monkeypatch):
     by_port = connections()
     monkeypatch.setattr(NodeClient, "call", lambda _asked, *words, **_: answer(by_port[7379], words))

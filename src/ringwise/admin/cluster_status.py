@@ -67,6 +67,7 @@ class MemberStatus:
     scrub_percent: int | None = None  # of the pass that is under way; None in a version without a scrub
     slots_without_summary: int = 0  # which its scrub reads first
     machine: str = ""  # the name of its machine; empty if the node that was asked is of a version that does not tell it
+    notes: dict[str, str] = field(default_factory=dict)  # by name: what an operator should know, though it is no fault
 
     @property
     def is_out_of_reach(self) -> bool:
@@ -134,6 +135,7 @@ class ClusterStatus:
     future_backup_s_ahead: int | None = (
         None  # A member has noted a backup so far in the future, and gives no age for it.
     )
+    notes: list[str] = field(default_factory=list)  # Unlike `attention`, they leave the exit code of `status` alone.
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -167,6 +169,7 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
     for name in ("good_backup_s_ago", "complete_backup_s_ago", "future_backup_s_ahead"):
         setattr(cluster, name, min((int(each[name]) for _, each in asked if each.get(name)), default=None))
     cluster.attention = _attention(cluster)
+    cluster.notes = _notes(cluster)
     return cluster, {member.id: its_info for member, its_info in asked}
 
 
@@ -241,9 +244,14 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.hints_waiting = int(info["hints_waiting"]) + int(info.get("late_writes_waiting", "0"))
     member.refused_for = _refusals(info)
     member.refused_commands = member.refused_for.pop(NOT_SERVED, {})
-    prefix = "condition_"
-    member.conditions = {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
+    member.conditions = _fields_with("condition_", info)
+    member.notes = _fields_with("note_", info)
     return member, info
+
+
+def _fields_with(prefix: str, info: dict[str, str]) -> dict[str, str]:
+    """Returns the fields whose names begin with the prefix, by the rest of their names."""
+    return {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
 
 
 def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[str, str]:
@@ -311,13 +319,6 @@ def _attention(cluster: ClusterStatus) -> list[str]:
             f"data centre {name} cannot be reached, so hints and deleted keys pile up; "
             f"if it is lost for good: ringwise remove --datacenter {name}"
         )
-    for each in cluster.critical_racks:
-        rack = f"rack {each['rack']}" if each["rack"] else "the members without a rack"
-        where = f" in {each['datacenter']}" if len({member.datacenter for member in cluster.members}) > 1 else ""
-        lines.append(
-            f"the loss of {rack}{where} would leave {each['slots']:,} slots without a majority: "
-            "add nodes in further racks"
-        )
     short, copies = cluster.under_replicated_slots, cluster.replicas
     if (
         cluster.formed
@@ -326,6 +327,28 @@ def _attention(cluster: ClusterStatus) -> list[str]:
     ):
         lines.append(f"{short:,} slots are under-replicated: fewer than {copies} copies of each are whole and up")
     return lines
+
+
+def _notes(cluster: ClusterStatus) -> list[str]:
+    """Returns what an operator should know although nothing is broken: advice on the layout, and the notes of the members."""
+    lines = []
+    for each in cluster.critical_racks:
+        rack = f"rack {each['rack']}" if each["rack"] else "the members without a rack"
+        where = f" in {each['datacenter']}" if len({member.datacenter for member in cluster.members}) > 1 else ""
+        lines.append(
+            f"the loss of {rack}{where} would leave {each['slots']:,} slots without a majority: "
+            "add nodes in further racks"
+        )
+    if cluster.worth_regrouping:
+        lines.append(
+            f"{cluster.owner_sets:,} sets of owners: with fewer, requests would cost less, and three failed nodes "
+            "would lose keys less often; see 'ringwise plan --regroup'"
+        )
+    names: dict[str, list[str]] = {}
+    for member in cluster.members:
+        for text in member.notes.values():
+            names.setdefault(text, []).append(member.name)
+    return lines + [f"{', '.join(each)}: {text}" for text, each in names.items()]
 
 
 def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]]:

@@ -1,6 +1,6 @@
 """`ringwise status`: the members that one node knows, the state that each of them reports, and what needs attention.
 
-Exit codes: 0 all is well, 1 an error, 2 wrong usage, 3 something needs attention.
+Exit codes: 0 all is well, 1 an error, 2 wrong usage, 3 something needs attention. A note does not change the exit code.
 """
 
 from __future__ import annotations
@@ -126,15 +126,12 @@ def _print(cluster: ClusterStatus) -> None:
             click.echo(f"version {version}: {names}")
     for line in (*_dead_records(cluster.members), _backup_text(cluster), *_background(cluster), *_refusals(cluster)):
         click.echo(line)
-    if cluster.worth_regrouping:
-        click.echo(
-            f"{cluster.owner_sets:,} sets of owners: with fewer, requests would cost less, and three failed nodes "
-            "would lose keys less often; see 'ringwise plan --regroup'"
-        )
     if cluster.heal_after_s or (cluster.heal_after_s == 0 and any(member.is_down for member in cluster.members)):
         click.echo(setting_text(cluster.heal_after_s))
     if cluster.change is not None:
         click.echo(f"change under way: {cluster.change}")
+    for line in cluster.notes:
+        click.echo(f"note: {line}")
     for line in cluster.attention:
         click.echo(f"attention: {line}")
 

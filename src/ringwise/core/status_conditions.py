@@ -2,6 +2,9 @@
 
 The part that finds a fault sets the condition, and clears it when the fault is over. The log, `INFO`, `ringwise status`, `/ready`
 and `/metrics` read the same list, so an operator sees the same words everywhere.
+
+A note is something that an operator should know, although nothing is broken. Only `INFO`, `ringwise status` and the live page
+show it. It raises no alert, and leaves the exit code of `status` alone.
 """
 
 from __future__ import annotations
@@ -26,11 +29,12 @@ class Condition(NamedTuple):
 
 
 class Conditions:
-    """The conditions of one node. `changed` tells of every change."""
+    """The conditions and notes of one node. `changed` tells of every change of a condition."""
 
     def __init__(self) -> None:
         self.changed = Signal()
         self._by_name: dict[str, Condition] = {}
+        self.notes: dict[str, str] = {}  # The texts by name. Only `set_note` and `clear_note` change them.
 
     def set(self, name: str, message: str, remedy: str, *, severe: bool = False) -> None:
         """Adds a condition, or replaces the one with this name."""
@@ -47,3 +51,11 @@ class Conditions:
     def all(self) -> list[Condition]:
         """In the order in which they appeared."""
         return list(self._by_name.values())
+
+    def set_note(self, name: str, text: str) -> None:
+        """Adds a note, or replaces the one with this name. `status` shows equal texts of several members as one line."""
+        self.notes[name] = " ".join(text.split())
+
+    def clear_note(self, name: str) -> None:
+        """Removes a note if it is set."""
+        self.notes.pop(name, None)

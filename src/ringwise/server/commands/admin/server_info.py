@@ -562,6 +562,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "dot_collisions": alarms["dot_collision"],
             "repair_ready": node.repair.ready,
             **{f"condition_{each.name}": each.text for each in node.conditions.all()},
+            **{f"note_{name}": text for name, text in node.conditions.notes.items()},
             **{f"gossip_{name}": value for name, value in node.liveness.counters().items()},
             **{f"repair_{name}": value for name, value in node.repair.tally.as_dict().items()},
             **{f"member_{member.id.hex()}": member.name for member in members},

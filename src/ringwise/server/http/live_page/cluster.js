@@ -29,6 +29,8 @@ function showCluster(cluster) {
   ].join(" · "));
   byId("attention").hidden = !cluster.attention.length;
   show("remedies", ...cluster.attention.map(line => html("li", {}, line)));
+  byId("notes").hidden = !cluster.notes.length;
+  show("note-lines", ...cluster.notes.map(line => html("li", {}, line)));
   showChange(cluster.change);
   showMembers(cluster, datacenters > 1);
   showBackground(cluster);
