@@ -1,11 +1,15 @@
 """R16 in the simulator: which nodes are ready, which let a rollout go on, and which serve quorums."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import msgspec
 import pytest
+from tests.core.cluster.hosts import on_hosts
+from tests.core.growing import add
 from tests.core.nodes import Cluster
 from tests.core.pubsub.listeners import World
+from tests.core.replacing import FAST, lose, write
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.gossip.readiness import SETTLED
@@ -91,6 +95,68 @@ def test_a_rollout_waits_for_all_processes_of_a_machine(world):
     assert f"{second.name} on the same machine is not up" in readiness.why_not(SETTLED)
     start(second)
     world.until(lambda: all(ready(world.machines, SETTLED)))
+
+
+def wait_until(cluster, holds):
+    for _ in range(200):
+        if holds():
+            return
+        cluster.pass_time(50)
+        for store in cluster.stores:
+            store.sync()
+    raise AssertionError([node.readiness.why_not(SETTLED) for node in cluster.nodes])
+
+
+def refill_slowly(cluster, old):
+    """Returns an empty node in the place of this one. Its copying does not end while `flush_taken` is replaced."""
+    cluster.die(cluster.nodes.index(old))
+    lose(cluster, cluster.nodes[0], old.name)
+    new = cluster.start_empty(len(cluster.nodes), old.member)
+    new.store.flush_taken = lambda: False
+    new.ready_probes.start(SimpleNamespace(stopped=set))
+    cluster.ask_to_join(new, cluster.nodes[0])
+    wait_until(cluster, lambda: new.readiness.why_no_quorum() is None)
+    return new
+
+
+@pytest.mark.parametrize("are_others_up", [True, False])
+def test_a_rollout_waits_until_a_node_with_an_empty_disk_has_its_data(are_others_up):
+    cluster = Cluster(3, FAST)
+    write(cluster, cluster.nodes[0], 10)
+    new = refill_slowly(cluster, cluster.nodes[2])
+    others = cluster.nodes[:2]
+    for other in () if are_others_up else others:
+        cluster.cut(new, other)
+    cluster.pass_time(500)
+    assert new.readiness.why_not(SETTLED) == "n3 is still copying its data from other owners"
+    assert [other.readiness.why_not(SETTLED) for other in others] == [None, None]
+    for other in () if are_others_up else others:
+        cluster.connect(new, other)
+        cluster.connect(other, new)
+    del new.store.flush_taken
+    wait_until(cluster, lambda: new.readiness.why_not(SETTLED) is None)
+    assert not new.topology.bootstrapping
+
+
+def test_a_rollout_waits_for_the_data_of_all_processes_of_a_machine(monkeypatch):
+    monkeypatch.setattr("tests.core.nodes.document_of", lambda *_: on_hosts("abcc"))
+    cluster = Cluster(4, replace(FAST, shares_ports=True))
+    elsewhere, _, beside, old = cluster.nodes
+    new = refill_slowly(cluster, old)
+    for node in (elsewhere, beside):
+        node.ready_probes.start(SimpleNamespace(stopped=set))
+    wait_until(cluster, lambda: elsewhere.readiness.why_not(SETTLED) is None)
+    assert "n4 is still copying" in beside.readiness.why_not(SETTLED)
+    del new.store.flush_taken
+    wait_until(cluster, lambda: beside.readiness.why_not(SETTLED) is None)
+
+
+def test_a_rollout_does_not_wait_for_the_slots_of_a_new_member():
+    cluster = Cluster(3, FAST)
+    new = add(cluster)
+    new.store.flush_taken = lambda: False
+    new.ready_probes.start(SimpleNamespace(stopped=set))
+    wait_until(cluster, lambda: new.bootstrap.active and new.readiness.why_not(SETTLED) is None)
 
 
 def test_a_node_that_reaches_fewer_members_than_another_is_not_ready(world):

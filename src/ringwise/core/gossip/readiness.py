@@ -4,6 +4,7 @@ A node is *ready* if it serves as well as any other one in its data centre. It l
 (ready_probes.py).
 
 Invariant: of the members that reach each other, one is ready. A node yields only to one that serves better, or that is ready.
+A rollout also waits for a node that is being filled in the place of a lost one, whatever the others report.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from ringwise.core.status_conditions import Conditions
 # How far a node has come since its start. It never goes back.
 STARTING = 0
 LINKED = 1  # it has had links in both directions with every member that it or a peer reached
-SETTLED = 2  # it has also had a majority for every slot, without a severe condition, and all processes of its machine
+# It has also had a majority for every slot without a severe condition, and all processes of its machine with their data.
+SETTLED = 2
 
 PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is not held against others
 
@@ -54,6 +56,8 @@ class Readiness:
         self.update()
         if absence := self.absence():
             return absence
+        if self.stage < stage == SETTLED and (missing := self._missing_data()):
+            return missing
         if self.stage >= stage and self.is_whole:
             return None
         if self._is_cut_off():
@@ -106,7 +110,7 @@ class Readiness:
             return
         if self.stage == STARTING and (up or len(topology.members) == 1) and not self._missing_link():
             self.stage = LINKED
-        if self.stage == LINKED and self.is_whole and not self._missing_process():
+        if self.stage == LINKED and self.is_whole and not (self._missing_process() or self._missing_data()):
             self.stage = SETTLED
 
     def absence(self) -> str | None:
@@ -141,11 +145,24 @@ class Readiness:
         return f"it does not reach {name_of(min(unreached))} yet, which others do" if unreached else None
 
     def _missing_process(self) -> str | None:
+        down = sorted(self._own_processes() - {self._me, *self.up})
+        return f"{self._topology.name_of(down[0])} on the same machine is not up yet" if down else None
+
+    def _missing_data(self) -> str | None:
+        """Returns which process of this machine is being filled in the place of a lost member, or None.
+
+        A new member is not waited for, because its slots have all their copies on their earlier owners meanwhile.
+        """
+        filling = sorted(self._own_processes() & self._topology.bootstrapping)
+        return f"{self._topology.name_of(filling[0])} is still copying its data from other owners" if filling else None
+
+    def _own_processes(self) -> set[NodeId]:
+        """Returns the members that a rollout stops together with this one, including itself."""
+        if not self._config.shares_ports:
+            return {self._me}
         members = self._topology.members
-        for node in sorted(members.keys() - {self._me, *self.up}) if self._config.shares_ports else ():
-            if machine_of(members[node]) == machine_of(members[self._me]):
-                return f"{members[node].name} on the same machine is not up yet"
-        return None
+        machine = machine_of(members[self._me])
+        return {node for node, member in members.items() if machine_of(member) == machine}
 
     def _reached_only_by_peers(self) -> set[NodeId]:
         return self._topology.members.keys() & set().union(*(each.reaches for _, each in self.reports.values()))

@@ -80,7 +80,8 @@ ROUTES = (
           "A node is ready if it is a member of a cluster, and serves as well as any other in its data centre."),
     Route("rollout", "GET", "/ready/rollout", "Whether it is ready, and a rolling update may go on",
           {200: ("It is ready", Ready)}, (503,),
-          "As /ready. But a node that has not passed /quorum since its start yields to ready nodes that have."),
+          "As /ready. But a node that has not passed /quorum since its start yields to ready nodes that have. "
+          "A node in the place of a lost member first needs its data."),
     Route("quorum", "GET", "/quorum", "Whether this node can serve quorums for every key", {200: ("It can", Ready)}, (503,),
           "It is ready, has no severe condition, and reaches a majority of the owners of every slot."),
 )
