@@ -9,6 +9,7 @@ import click
 
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient, NodeError
 from ringwise.admin.older_nodes import lacks_arguments
+from ringwise.cli.jobs import patiently
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result, print_table, size_text
@@ -101,7 +102,8 @@ def remove(
         dropped = "".join(f"bucket {label} is dropped\n" for label in drop_bucket)
         text = f"{dropped}the nodes in {labels} are no members any more; {WATCH}"
         options = (["FORCE"] if force else []) + (["DROP", *drop_bucket] if drop_bucket else [])
-        _change(node, as_json, text, "REMOVE-DATACENTERS", labels, *options)
+        # Without a majority of the voters, the members that are left first compare their topologies.
+        patiently(lambda: _change(node, as_json, text, "REMOVE-DATACENTERS", labels, *options))
         return
     if name is None or machine is not None or datacenter or force or drop_bucket:
         raise click.UsageError(
