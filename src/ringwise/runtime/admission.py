@@ -93,13 +93,15 @@ class Admission:
             # The processes of a machine are refilled together, and share its disk.
             sharing = [*directory.parent.glob("p[0-9]*")] if self._settings.shares_ports else [directory]
             if await asyncio.to_thread(lacking_bytes, sharing) == 0:
-                return
+                break
+            self._node.conditions.set("refill_lacks_room", "the disk has no room for a refill beside the old data")
             if not is_told:
                 reason = f"the disk has no room for a refill: enlarge it, or delete {last_set_aside(directory)}"
                 log.warning("waiting", reason=reason)
                 systemd.notify(f"waiting: {reason}")
             is_told = True
             await asyncio.sleep(QUIET_S)
+        self._node.conditions.clear("refill_lacks_room")
 
     async def _scout(self) -> list[Dialer]:
         """Tries all recorded addresses, if this member is at a new one, and returns their dialers. Otherwise, the copies of a

@@ -69,6 +69,7 @@ from ringwise.runtime.peers import Peers
 from ringwise.runtime.priority import lower_compaction_priority
 from ringwise.runtime.queued_output import queue_of_stderr, queued
 from ringwise.runtime.server import ClientServer
+from ringwise.runtime.set_aside_watch import watch_set_aside
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn, elapsed_ms
@@ -320,6 +321,7 @@ class Process:
         )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
         self._heap, self._pace, self._logged = HeapReserve(), Pace(), store.position
+        self._set_aside_watch: asyncio.Task[None] | None = None
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
@@ -334,6 +336,7 @@ class Process:
         self._huge_pages.start()
         self._disk_watch.check()
         self._reserve_watch.start()
+        self._set_aside_watch = self._loop.create_task(watch_set_aside(settings.data_dir, node.conditions))
         self._credentials.watch(self._peers, node.conditions)
         if not settings.shares_ports:
             await self._server.listen(settings.host, settings.port)
@@ -390,6 +393,8 @@ class Process:
         self._gossip.close()
         self._huge_pages.stop()
         self._disk_watch.stop()
+        if self._set_aside_watch is not None:
+            self._set_aside_watch.cancel()
         await self._reserve_watch.close()
         await self._credentials.close()
         await self._jobs.close()

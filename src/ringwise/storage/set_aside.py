@@ -41,6 +41,12 @@ def last_set_aside(directory: Path) -> Path | None:
     return max(directory.glob(f"{PREFIX}*"), default=None)
 
 
+def set_aside_bytes(directory: Path) -> int | None:
+    """Returns the space that all folders with old data take, or None if there is none. It reads the size of each file."""
+    folders = list(directory.glob(f"{PREFIX}*"))
+    return sum(map(_size_bytes, folders)) if folders else None
+
+
 def outdated_name(directory: Path) -> str:
     """Returns the name of the member whose data were set aside last, unless it had ceased to be one."""
     folder = last_set_aside(directory)
