@@ -105,11 +105,10 @@ def replace(trial: Trial, cluster: ThreeMachines) -> None:
     """Starts the lost machine, and follows the advice of `status`."""
     cluster.start(VICTIM)
     cluster.until(lambda: " empty " in cluster.ringwise("status", code=ATTENTION), "status shows the empty node")
-    attention = json.loads(cluster.ringwise("status", "--json", code=ATTENTION))["attention"]
-    advice = [line for line in attention if "ringwise replace" in line]
-    command = f"replace --machine {address_of(VICTIM)}"
-    trial.expect(len(advice) == 1 and advice[0].endswith(command), f"status advises {advice}")
-    trial.note("\n".join([*attention, cluster.ringwise(*command.split())]))
+    status = json.loads(cluster.ringwise("status", "--json", code=ATTENTION))
+    step, command = status["next_step"], f"replace --machine {address_of(VICTIM)}"
+    trial.expect(step["command"] == f"ringwise {command}", f"status advises {step['text']}")
+    trial.note("\n".join([*status["attention"], step["text"], cluster.ringwise(*command.split())]))
     trial.note(f"The machine was filled in {cluster.wait_for_members():.0f} s.")
 
 

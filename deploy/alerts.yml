@@ -12,7 +12,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: >-
             The process has ended, or the machine or the network is down. Read the end of the node's log, then start it again on its
-            data directory. If its disk is lost, run `ringwise replace`.
+            data directory. If its disk is lost, `ringwise status` names the next step.
 
       - alert: RingwiseNotReady
         expr: ringwise_ready == 0
@@ -76,7 +76,7 @@ groups:
           summary: "{{ $labels.instance }} has not reached all members for 15 minutes"
           description: >-
             A member is down or stopped, or the network between the nodes is cut. `ringwise status` names it. Start it again; if its
-            disk is lost, run `ringwise replace`. Hints and tombstones pile up until then.
+            disk is lost, follow the next step there. Hints and tombstones pile up until then.
 
       - alert: RingwiseRequestsRefused
         expr: >-

@@ -1,6 +1,7 @@
 """Each remedy that `ringwise status` or a refusal to start prints has a test that follows it (tests/remedies.toml)."""
 
 import ast
+import re
 import tomllib
 from functools import cache
 from pathlib import Path
@@ -74,6 +75,13 @@ def test_each_test_is_there():
     for test in FOLLOWED.values():
         file, _, name = test.partition("::")
         assert f"\ndef {name}(" in (ROOT / "tests" / file).read_text(), test
+
+
+def test_no_condition_advises_a_change_of_the_members():
+    """Whether the cluster accepts one depends on all members, so that is for admin/next_step.py."""
+    sources = [file.read_text() for file in SOURCE.rglob("*.py")]
+    texts = [text for source in sources for text in messages_in("", source)]
+    assert texts and not [text for text in texts if re.search("ringwise (replace|remove|recover|abort|heal)", text)]
 
 
 def test_a_new_message_is_found():

@@ -41,6 +41,10 @@ def warnings(site):
     return [line for line in lines if "under-replicated" not in line]
 
 
+def advised(site):
+    return json.loads(site.ringwise("status", "--json").stdout)["next_step"]["command"]
+
+
 def settle(site):
     for _ in range(2_000):
         site.pass_time(50)
@@ -66,11 +70,11 @@ def test_one_warning_and_one_command_replace_a_machine(monkeypatch):
     assert not warnings(site) and "stop it first" in str(site.ringwise("replace", "--machine", "c").exception)
     dead = kill(site, "c")
     (line,) = warnings(site)
-    assert line.startswith("machine c (n3, n6) does not answer") and line.endswith("ringwise replace --machine c")
+    assert line.startswith("machine c (n3, n6) does not answer") and advised(site) == "ringwise replace --machine c"
     new = [start_empty(site, dead[0])]
     site.nodes[0].conditions.set("member_refused", f"the node at c:{dead[0].member.peer_port}, x, is refused", "see")
     (line,) = warnings(site)
-    assert "back with an empty directory" in line and line.endswith("ringwise replace --machine c")
+    assert "back with an empty directory" in line and advised(site) == "ringwise replace --machine c"
     assert json.loads(site.ringwise("replace", "--machine", "c", "--json").stdout)["nodes"] == ["n3", "n6"]
 
     new.append(start_empty(site, dead[1]))
@@ -85,7 +89,7 @@ def test_one_warning_and_one_command_replace_a_machine(monkeypatch):
         isolate(site, node)
     assert "NOQUORUM" in str(site.ask("RW.AT strong GET key-0"))
     assert site.ringwise("pace", "100000").exit_code == 0
-    assert "is being filled" in str(site.ringwise("replace", "--machine", "b").exception)
+    assert "ringwise recover" in str(site.ringwise("replace", "--machine", "b").exception)
     for node in away:
         rejoin(site, node)
     expect_all_copies(site)
@@ -95,7 +99,7 @@ def test_a_single_member_that_is_down_has_its_own_warning(monkeypatch):
     site = site_on("abcabc", monkeypatch)
     site.kill(5)
     (line,) = warnings(site)
-    assert line.startswith("n6 does not answer") and line.endswith("ringwise replace n6")
+    assert line.startswith("n6 does not answer") and advised(site) == "ringwise replace n6"
     isolate(site, site.nodes[1])
     isolate(site, site.nodes[4])
     assert sum(line.startswith("machine b (n2, n5) answers clients, but") for line in warnings(site)) == 1

@@ -55,8 +55,10 @@ def test_a_member_that_has_founded_its_own_cluster_is_to_be_replaced(site):
     new = come_back_empty(site, 2, "n3")
     new.topology.install(first_document(b"x" * 16, new.member))
     told = site.ringwise("status")
-    assert "another cluster" in told.stdout and "ringwise replace n3" in told.stdout and "--join" in told.stdout
+    assert "another cluster" in told.stdout and "stop what runs at the address of n3" in told.stdout
     assert states(told)["n3"].split()[1] == "down"
+    site.close_ports(new)
+    assert "ringwise replace n3" in site.ringwise("status").stdout
 
 
 @pytest.mark.parametrize("leads_to_another", [False, True])
@@ -91,7 +93,7 @@ def test_a_member_that_dies_while_it_is_asked_is_down(site):
             return super().__contains__(port)
 
     site.listening = Dying(site.listening)
-    assert "n3 does not answer: start it again" in site.ringwise("status").stdout
+    assert "next step: start n3 on its own directory" in site.ringwise("status").stdout
 
 
 def test_recover_asks_with_addresses(site):

@@ -61,9 +61,8 @@ class Machine(served.Machine):
         )
 
     def attention(self, text):
-        lines = []
-        until(lambda: lines.extend(each for each in self.status()["attention"] if text in each) or lines, text)
-        return lines[0]
+        """Returns the line of `status` with this text, and the next step."""
+        return served.attention_in(self.status, text)
 
     def put_back(self, image):
         """Does what the snapshot of a file system does, so the file `original` fits the identity."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from harness.servers import Node
 from harness.servers import port_options as ports
 
-from .conftest import PATIENCE_S, RINGWISE, free_base
+from .conftest import PATIENCE_S, RINGWISE, free_base, until
 
 
 def refused(*arguments: str, cwd: Path) -> str:
@@ -69,3 +69,17 @@ class Served(Machine):
 
     def stop(self) -> None:
         assert self.end() == 0, self.log.read_text()
+
+
+def attention_in(status, text):
+    """Calls `status` until a line with this text needs attention. Returns that line, and the next step."""
+    screens = []
+
+    def is_shown():
+        told = status()
+        step = told.get("next_step") or {"text": ""}
+        screens.extend(f"{line}\n{step['text']}" for line in told["attention"] if text in line)
+        return screens
+
+    until(is_shown, text)
+    return screens[0]

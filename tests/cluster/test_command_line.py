@@ -125,7 +125,8 @@ def test_a_partition_is_explained_at_each_step(shell: Shell) -> None:
     assert shell.json("explain", "paint", node=3)["reads"]["quorum"] == []
     assert {owner["node"]: owner["hints"] for owner in shell.json("explain", "paint")["owners"]}["n3"] == ["n1"]
     attention = shell.json("status")["attention"]
-    assert attention == ["n3 is cut off by 'ringwise dev partition'; join it again: ringwise dev heal"]
+    assert attention == ["n3 is cut off by 'ringwise dev partition'"]
+    assert shell.json("status")["next_step"]["command"] == "ringwise dev heal"
     assert shell.run("status").returncode == 3 and b"cut off" in shell.run("status").stdout
     beyond = shell.json("status", node=3)["attention"]
     assert sum("answers clients, but the node asked has no link to it" in line for line in beyond) == 2

@@ -192,9 +192,10 @@ def test_a_node_that_is_put_back_brings_no_deleted_key_back_and_is_refilled(mach
     n3.launch()
     told = n3.expect_refusal("is an outdated copy: n2 has seen a later state of n3")
     assert "clean=True" in n3.log.read_text() and "ringwise replace n3" in told
-    assert "ringwise replace n3" in n2.attention("an outdated copy of the directory of n3")
+    assert "start n1, n3 on their newest directories" in n2.attention("an outdated copy of the directory of n3")
     n1.start()
     until(lambda: n1.ask("INFO", "ringwise")["members_up"] == 2, "n1 has its link")
+    assert "ringwise replace n3" in n1.attention("an outdated copy of the directory of n3")
     ringwise("replace", "n3", "--port", n1.port)
     shutil.rmtree(n3.data)
     n3.start()

@@ -90,7 +90,8 @@ def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
         cluster.kill(2)
         browser.wait_for('#members [data-member="n2"]', "down", patience_s=10)
         assert browser.texts("#ring .node.away text") == ["n2"]
-        assert any("n2 does not answer: start it again" in line for line in browser.texts("#remedies li"))
+        assert any("n2 does not answer" in line for line in browser.texts("#remedies li"))
+        assert browser.texts("#next-step")[0].startswith("Next step: start n2 on its own directory")
         until(lambda: browser.texts("#hints dd")[0] != "0", "hints to wait")
         browser.screenshots(tmp_path / "down")
 

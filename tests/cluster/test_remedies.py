@@ -85,10 +85,8 @@ def status(asked, *options):
 
 
 def attention(asked, text, *options):
-    """The line of `status` with this text."""
-    lines = []
-    until(lambda: lines.extend(each for each in status(asked, *options)["attention"] if text in each) or lines, text)
-    return lines[0]
+    """Returns the line of `status` with this text, and the next step."""
+    return served.attention_in(lambda: status(asked, *options), text)
 
 
 def expect_healthy(asked, *options, members=3):
@@ -117,7 +115,7 @@ def follow(told, command, *options, code=0):
 def test_a_member_is_started_again_or_replaced(three):
     n1, n2, n3 = three
     n3.end(signal.SIGKILL)
-    assert "start it again" in attention(n1, "n3 does not answer")
+    assert "start n3 on its own directory" in attention(n1, "n3 does not answer")
     n3.start()
     expect_healthy(n1)
 
@@ -131,7 +129,7 @@ def test_a_member_is_started_again_or_replaced(three):
     assert "ringwise replace n3" in attention(n1, "n3 is back with an empty directory")
     n3.lose()
     follow(attention(n1, "n3 does not answer"), "replace n3", "--port", n1.port)
-    assert "start it on an empty directory, with --join" in attention(n2, "n3 was given up for lost")
+    assert "start n3 on an empty directory, with --join" in attention(n2, "n3 was given up for lost")
     n3.start()
     expect_healthy(n1)
 
@@ -147,9 +145,9 @@ def test_a_member_that_has_founded_its_own_cluster_joins_again(three):
     n3.lose()
     options, n3.options = n3.options, ["--name", "n3", "--membership", "local"]
     n3.start()
-    told = attention(n1, "on an empty disk without --join")
+    assert "stop what runs at the address of n3" in attention(n1, "on an empty disk without --join")
     n3.lose()
-    follow(told, "replace n3", "--port", n1.port)
+    follow(attention(n1, "n3 does not answer"), "replace n3", "--port", n1.port)
     n3.start(*options)
     expect_healthy(n1)
     assert n3.values() == VALUES
@@ -209,7 +207,7 @@ def test_a_lost_data_centre_is_removed(machine):
     eu.lose()
     told = attention(us, "data centre eu cannot be reached")
     assert "use --force" in follow(told, "remove --datacenter eu", "--port", us.port, code=1)
-    follow(told, "remove --datacenter eu", "--force", "--port", us.port)
+    follow(told, "remove --datacenter eu --force", "--port", us.port)
     expect_healthy(us, members=1)
     assert us.values() == VALUES
 

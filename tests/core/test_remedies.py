@@ -5,11 +5,15 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import KEY, NEW, SLOT, Moves
 from tests.core.replacing import LIVE, lose
 
+from ringwise.admin.cluster_status import ClusterStatus, MemberStatus
+from ringwise.admin.next_step import next_step
 from ringwise.core.cluster.document_changes import ChangeRefused, join
+from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.record import alarms
 from ringwise.core.operations.table import Step
+from ringwise.core.status_conditions import SEE_STATUS
 from ringwise.core.store.late_writes import LATE
 from ringwise.core.topology_requests import LostMember
 
@@ -23,10 +27,22 @@ def cluster():
     return cluster
 
 
+def seen_by(node):
+    """Returns the state of the cluster with the links and conditions of this node."""
+    members = []
+    for member in node.topology.members.values():
+        is_up = member.id == node.id or node.is_up(member.id)
+        own = {each.name: each.text for each in node.conditions.all() if member.id == node.id}
+        members.append(MemberStatus(member.id.hex(), "", "", 0, is_up, answers=is_up, name=member.name, conditions=own))
+    down = [bytes.fromhex(each.id) for each in members if each.is_down]
+    is_stuck = needs_recovery(node.topology.document, down)
+    return ClusterStatus("c", node.topology.epoch, True, 3, 0, 0, members, [], needs_recovery=is_stuck)
+
+
 def remedy(cluster, node, name):
     for _ in range(600):
         if found := [each.remedy for each in node.conditions.all() if each.name == name]:
-            return found[0]
+            return next_step(seen_by(node)).text if found[0] == SEE_STATUS else found[0]
         cluster.pass_time(100)
     raise AssertionError(f"{node.name} has {node.conditions.all()}")
 
@@ -102,7 +118,7 @@ def damage_surplus_copies(cluster, node):
 )
 def test_a_node_with_a_bad_disk_is_replaced(cluster, damage, condition):
     node = damage(cluster, cluster.owners[0])
-    assert "run 'ringwise replace' for this node" in remedy(cluster, node, condition)
+    assert "if it is bad, stop that member" in remedy(cluster, node, condition)
     replace(cluster, node)
     expect_healthy(cluster)
 
@@ -110,7 +126,7 @@ def test_a_node_with_a_bad_disk_is_replaced(cluster, damage, condition):
 def test_a_node_with_an_old_directory_is_replaced(cluster, monkeypatch):
     monkeypatch.setitem(alarms, "dot_collision", 1)
     told = remedy(cluster, cluster.nodes[0], "dot_collisions")
-    assert "'ringwise replace' for its node" in told and "restart" in told
+    assert "how to replace it" in told and "restart" in told
     monkeypatch.setitem(alarms, "dot_collision", 0)  # each process has its own
     replace(cluster, cluster.owners[0])
     for node in list(cluster.nodes):
@@ -152,9 +168,8 @@ def test_a_filling_node_gets_its_donor_back_or_goes_on_without(cluster, is_back)
     lost, donor, other = cluster.owners
     new = replace(cluster, lost)
     cluster.split(donor)
-    assert f"start {donor.name} again; if that is impossible, run 'ringwise recover'" in remedy(
-        cluster, new, "fill_waits"
-    )
+    told = remedy(cluster, new, "fill_waits")
+    assert told.startswith(f"start {donor.name} on its own directory") and "run 'ringwise recover'" in told
     if is_back:
         cluster.heal()
     else:
@@ -173,10 +188,7 @@ def test_an_owner_that_cannot_give_up_its_slot(cluster, way):
         cluster.split(second)
     cluster.move(first, second)
     told = remedy(cluster, leaving, "slots_wait")
-    assert (
-        "run 'ringwise abort'" in told
-        and ("check the disk" if way == "bad disk" else f"start {second.name} again") in told
-    )
+    assert told.startswith("run 'ringwise abort', and then check" if way == "bad disk" else f"start {second.name} on")
     if way != "start":
         first.abort(lambda _: None)
         cluster.until(lambda: leaving.id in leaving.topology.owners[SLOT])

@@ -83,7 +83,7 @@ def test_a_node_waits_for_the_owner_that_has_the_only_other_copy():
     day, values = values_after_a_loss_while_the_other_copy_is_away()
     first, second, victim = day.machines
     assert not values and isinstance(day.call(second, "SET", "lock", "taken", "NX"), Exception)
-    assert "start all members that are down" in victim.node.readiness.why_not()
+    assert "needs the other owners" in victim.node.readiness.why_not()
     first.start()
     heal(day, victim)
     day.lose(first)
@@ -135,7 +135,7 @@ def test_the_only_copy_is_never_called_absent(restarts):
     assert flush(day, alone) is None
     restart(day, alone)
     assert all(isinstance(each, Exception) if restarts else each == b"old" for each in day.values(alone))
-    day.until(lambda: "ringwise recover --data-dir" in (alone.node.readiness.why_no_quorum() or ""))
+    day.until(lambda: "has lost records" in (alone.node.readiness.why_no_quorum() or ""))
 
 
 def test_summaries_are_made_again_without_other_owners():

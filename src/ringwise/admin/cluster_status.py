@@ -1,6 +1,7 @@
 """The state of a cluster: the members that one node knows, what each of them reports, and what needs attention.
 
-`ringwise status` prints it, and the live page draws it (overview.py).
+`ringwise status` prints it, and the live page draws it (overview.py). Its lines say what is wrong. What to do about members
+that are missing depends on all of them, and next_step.py derives that.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ringwise.admin.node_client import NodeClient, NodeError, UnreachableError
+from ringwise.admin.older_advice import outage_in_conditions, without_advice
 from ringwise.admin.sizes import size_text
+from ringwise.core.status_conditions import SEE_STATUS
 from ringwise.wire.refusals import NOT_SERVED, REASONS, field_of
 
 NODE_ID_DIGITS = 12  # CLUSTER NODES fills them up to Redis's forty with zeros
@@ -68,6 +71,8 @@ class MemberStatus:
     slots_without_summary: int = 0  # which its scrub reads first
     machine: str = ""  # the name of its machine; empty if the node that was asked is of a version that does not tell it
     notes: dict[str, str] = field(default_factory=dict)  # by name: what an operator should know, though it is no fault
+    refilling: bool = False  # It has taken the place of a lost member, and lacks data yet, even if it is down.
+    outdated: bool = False  # Another member has refused it for an outdated directory.
 
     @property
     def is_out_of_reach(self) -> bool:
@@ -136,6 +141,12 @@ class ClusterStatus:
         None  # A member has noted a backup so far in the future, and gives no age for it.
     )
     notes: list[str] = field(default_factory=list)  # Unlike `attention`, they leave the exit code of `status` alone.
+    # These say what follows if the members that are down are lost.
+    lacks_voters: bool = False
+    healing_can_refill: bool = False
+    has_only_copy: bool = False
+    slots_without_copy: int | None = None  # Both are None if the node that was asked runs 0.8.0.
+    slots_without_majority: int | None = None
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -163,6 +174,9 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
         members=sorted(members, key=lambda member: member.name or member.id),
         attention=[],
     )
+    refusals = [member.conditions.get("member_outdated", "") for member in members]
+    for member in members:
+        member.outdated = any(f" {member.name} (at " in text for text in refusals)
     if cluster.epoch:
         with suppress(NodeError):  # the version before this one does not know the command (T6)
             _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
@@ -188,7 +202,7 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
             count * percents.get(name, 0) // 100 for name, count in reply.get("arriving", {}).items()
         )
     cluster.heal_after_s = reply.get("heal_after_s")
-    cluster.needs_recovery = bool(reply.get("needs_recovery"))
+    _add_outage(cluster, reply)
     cluster.owner_sets, cluster.worth_regrouping = reply.get("owner_sets"), bool(reply.get("worth_regrouping"))
     cluster.critical_racks = reply.get("critical_racks", [])
     slots = {member["node"]: member for member in reply["members"]}
@@ -197,6 +211,17 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
             known = slots[member.name]
             member.weight, member.slots, member.slots_planned = known["weight"], known["slots"], known["slots_planned"]
             member.datacenter, member.machine = known.get("datacenter", ""), known.get("machine", "")
+
+
+def _add_outage(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
+    if "lacks_voters" not in reply:  # The node runs 0.8.0 (T6).
+        reply = reply | outage_in_conditions(reply, [(each.refilling, each.conditions) for each in cluster.members])
+    cluster.needs_recovery = bool(reply["needs_recovery"])
+    cluster.lacks_voters = bool(reply["lacks_voters"])
+    cluster.healing_can_refill = bool(reply["healing_can_refill"])
+    cluster.slots_without_copy = reply.get("slots_without_copy")
+    cluster.slots_without_majority = reply.get("slots_without_majority")
+    cluster.has_only_copy = bool(cluster.slots_without_copy or reply.get("has_only_copy"))
 
 
 def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
@@ -226,6 +251,7 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.name = known.get(f"member_{member.id}", "")
     member.gossip = known.get(f"state_{member.id}", "")
     member.lost = member.name in known.get("lost_members", "").split(",")
+    member.refilling = member.name in known.get("filling_members", "").split(",")
     if not (info := _ask(node, member, known)):
         return member, {}
     member.answers, member.version = True, _version(info)
@@ -273,6 +299,8 @@ def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[
             is_ours = info.get("cluster_id") == known["cluster_id"]
             member.in_its_place = EMPTY if info.get("epoch") == "0" else OTHER_MEMBER if is_ours else FOREIGN
             member.silence = f"{address} leads to {member.in_its_place}"
+            if member.in_its_place == EMPTY:  # Its disk may be the reason why it waits.
+                member.conditions, member.notes = _fields_with("condition_", info), _fields_with("note_", info)
     return known if known["node_id"] == member.id else {}
 
 
@@ -297,10 +325,7 @@ def _attention(cluster: ClusterStatus) -> list[str]:
     if not cluster.members:
         lines.append("the node is in no cluster yet: its log says what it waits for")
     elif len(cluster.members) < cluster.replicas:
-        lines.append(
-            f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members: "
-            "start more nodes with --join"
-        )
+        lines.append(f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members")
     machines = shared_machines(cluster.members)
     for member in cluster.members:
         if member.machine not in machines:
@@ -310,15 +335,10 @@ def _attention(cluster: ClusterStatus) -> list[str]:
     lines += _conditions(cluster.members)
     silent = [member.name for member in cluster.members if member.is_down]
     if cluster.needs_recovery and silent:
-        lines.append(
-            f"{', '.join(silent)} cannot be replaced while so many are down; if lost for good: ringwise recover"
-        )
+        lines.append(f"{', '.join(silent)} cannot be replaced while so many members are down or lack their data")
     reached = {member.datacenter for member in cluster.members if member.linked}
     for name in sorted({member.datacenter for member in cluster.members} - reached - {""}):
-        lines.append(
-            f"data centre {name} cannot be reached, so hints and deleted keys pile up; "
-            f"if it is lost for good: ringwise remove --datacenter {name}"
-        )
+        lines.append(f"data centre {name} cannot be reached, so hints and deleted keys pile up")
     short, copies = cluster.under_replicated_slots, cluster.replicas
     if (
         cluster.formed
@@ -362,20 +382,19 @@ def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]
 
 def _machine_warnings(cluster: ClusterStatus, machine: str, members: list[MemberStatus]) -> list[str]:
     """Returns what is wrong with a machine: once if all its members are in the same state, and otherwise for each."""
-    name, argument = f"machine {machine} ({', '.join(each.name for each in members)})", f"--machine {machine}"
+    name = f"machine {machine} ({', '.join(each.name for each in members)})"
     # On an empty disk, only the first process runs until it is a member. So it speaks for the others.
     first = max(members, key=lambda each: bool(each.in_its_place))
-    lines = _member_warnings(cluster, first, name, argument)
+    lines = _member_warnings(cluster, first, name)
     alike = [dataclasses.replace(each, silence=first.silence, in_its_place=first.in_its_place) for each in members]
-    if all(_member_warnings(cluster, each, name, argument) == lines for each in alike):
+    if all(_member_warnings(cluster, each, name) == lines for each in alike):
         return lines
     return [line for member in members for line in _member_warnings(cluster, member)]
 
 
-def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "", argument: str = "") -> list[str]:
-    """Returns what is wrong with a member. If it speaks for its machine, that has this `name`, and `argument` in commands."""
+def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "") -> list[str]:
+    """Returns what is wrong with a member. If it speaks for its machine, that has this `name`."""
     name = name or member.name or member.address
-    argument = argument or name
     lines = []
     if member.is_out_of_reach:
         lines.append(
@@ -383,26 +402,15 @@ def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "
             "run this command where its clients run, or open that port, or correct its --advertise-clients"
         )
     elif member.in_its_place == FOREIGN and not member.answers:
-        replace = "" if member.lost or cluster.needs_recovery else f"run 'ringwise replace {argument}', and "
-        lines.append(
-            f"{name} is down, and {member.silence}, as after a start on an empty disk without --join: stop that node; "
-            f"if the data of {name} are lost, {replace}start it on an empty directory, with --join"
-        )
-    elif not (member.answers or member.refusal or member.weight or cluster.needs_recovery):
-        lines.append(
-            f"{name} is down, and has yet to leave: start it on its own directory; "
-            f"if that is lost for good: ringwise remove {argument}"
-        )
+        lines.append(f"{name} is down, and {member.silence}, as after a start on an empty disk without --join")
+    elif member.is_down and not member.weight:
+        lines.append(f"{name} is down, and has yet to leave")
     elif member.in_its_place == EMPTY and member.lost:
-        lines.append(f"{name} is back with an empty directory, and is about to take its place: its log says more")
+        lines.append(f"{name} is back with an empty directory, and is about to take its place")
     elif member.in_its_place == EMPTY and not member.answers:
-        remedy = "ringwise recover" if cluster.needs_recovery else f"ringwise replace {argument}"
-        lines.append(
-            f"{name} is back with an empty directory, and waits: "
-            f"start it on its own directory; if that is lost for good: {remedy}"
-        )
+        lines.append(f"{name} is back with an empty directory, and waits")
     elif not member.answers and member.lost:
-        lines.append(f"{name} was given up for lost: start it on an empty directory, with --join, and it is filled")
+        lines.append(f"{name} was given up for lost, and its place is free")
     elif "max number of clients" in member.refusal:
         lines.append(
             f"{name} refuses more clients: let some close idle connections, or start it with a higher 'ulimit -n'"
@@ -410,21 +418,17 @@ def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "
     elif member.refusal:
         lines.append(f"{name} refuses to tell its state: {member.refusal}; has it the same credentials as the others?")
     elif not member.answers:
-        lost = "" if cluster.needs_recovery else f"; if it is lost for good: ringwise replace {argument}"
-        lines.append(f"{name} does not answer: start it again, or look into its log{lost}")
+        lines.append(f"{name} does not answer: its log may say why")
     elif member.cut_off:
-        lines.append(f"{name} is cut off by 'ringwise dev partition'; join it again: ringwise dev heal")
+        lines.append(f"{name} is cut off by 'ringwise dev partition'")
     elif not member.linked:
-        lines.append(
-            f"{name} answers clients, but the node asked has no link to it: "
-            "open its peer port, and give it the credentials of the others"
-        )
+        lines.append(f"{name} answers clients, but the node asked has no link to it")
     elif member.gossip in ("dead", "left"):  # a suspect clears itself, or is dead, within seconds
         lines.append(f"{name} answers clients, but gossip still calls it {member.gossip}: it is just back, or slow")
     elif member.epoch != cluster.epoch and cluster.change is None:  # a change has many epochs
         lines.append(f"{name} has epoch {member.epoch} of the topology, not {cluster.epoch}")
     if member.answers and member.lost:
-        lines.append(f"{name} was given up for lost, and is up: stop it, or it keeps its place after a minute")
+        lines.append(f"{name} was given up for lost, and is up")
     return lines
 
 
@@ -449,5 +453,6 @@ def _conditions(members: list[MemberStatus]) -> list[str]:
     for member in members:
         for condition, text in member.conditions.items():
             if condition != "member_refused" or not any(port in text for port in explained):
-                names.setdefault(text, []).append(member.name)
+                shown = without_advice(condition, text).removesuffix(f" / {SEE_STATUS}")
+                names.setdefault(shown, []).append(member.name)
     return [f"{', '.join(each)}: {text}" for text, each in names.items()]

@@ -17,6 +17,7 @@ import msgspec
 from ringwise.admin.availability import Availability, Verdict
 from ringwise.admin.cluster_status import ClusterStatus, MemberStatus, state_of, survey
 from ringwise.admin.hot_keys import most_used
+from ringwise.admin.next_step import status_fields
 from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.ring import SLOTS
@@ -93,7 +94,7 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
     ]
     sample = [document.routes[number] for number in document.numbers[: SLOTS : SLOTS // SPOKES]]
     return {
-        **asdict(cluster),
+        **status_fields(cluster),
         "time_ms": time.time() * 1000,
         "members": members,
         "change": cluster.change and {**asdict(cluster.change), "text": str(cluster.change)},

@@ -21,7 +21,7 @@ from ringwise.cli.node_options import at_node
 from ringwise.cli.options import NonEmptyPath, as_json
 from ringwise.cli.output import confirm, counted, print_result
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew
-from ringwise.core.cluster.losses import Loss, losses, needs_recovery
+from ringwise.core.cluster.losses import Loss, can_replace, losses
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime.disk_faults import check_engine_files, start_error
 from ringwise.runtime.files import raise_file_limit
@@ -97,7 +97,7 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
         UNDONE,
         f"Make sure that {names} cannot run. A lost member stops by itself only when it reaches a survivor.",
     ]
-    if not needs_recovery(document, ids):
+    if can_replace(document, ids):
         lines.append(f"Enough members are left for 'ringwise replace {down[0]}', which keeps the number of members.")
     _confirm(lines, f"Give up {_located(lost)}?", yes)
     epoch = patiently(lambda: node.json("RW.MEMBERS", "RECOVER", *down, timeout_s=DECISION_TIMEOUT_S))["epoch"]

@@ -9,7 +9,6 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
 
 import click
 
@@ -21,6 +20,7 @@ from ringwise.admin.cluster_status import (
     shared_machines,
     state_of,
 )
+from ringwise.admin.next_step import next_step, status_fields
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.sizes import size_text
 from ringwise.cli.heal import setting_text
@@ -53,7 +53,7 @@ def status(watch: bool, node: NodeClient, as_json: bool) -> None:
             node = _watch(node, show)
     cluster = cluster_status(node)
     if as_json:
-        print_json(asdict(cluster))
+        print_json(status_fields(cluster))
     elif cluster.members:
         _print(cluster)
     else:
@@ -134,6 +134,8 @@ def _print(cluster: ClusterStatus) -> None:
         click.echo(f"note: {line}")
     for line in cluster.attention:
         click.echo(f"attention: {line}")
+    if (step := next_step(cluster)) is not None:
+        click.echo(f"next step: {step.text}")
 
 
 def _dead_records(members: list[MemberStatus]) -> Iterator[str]:

@@ -3,6 +3,9 @@
 The part that finds a fault sets the condition, and clears it when the fault is over. The log, `INFO`, `ringwise status`, `/ready`
 and `/metrics` read the same list, so an operator sees the same words everywhere.
 
+A condition has a remedy of its own only if that holds in any state of the cluster, as setting a clock does. Whether a member is
+to be replaced depends on all others, so admin/next_step.py decides that.
+
 A note is something that an operator should know, although nothing is broken. Only `INFO`, `ringwise status` and the live page
 show it. It raises no alert, and leaves the exit code of `status` alone.
 """
@@ -12,6 +15,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringwise.core.timers import Signal
+
+SEE_STATUS = "'ringwise status' names the next step"
 
 
 class Condition(NamedTuple):
@@ -36,7 +41,7 @@ class Conditions:
         self._by_name: dict[str, Condition] = {}
         self.notes: dict[str, str] = {}  # The texts by name. Only `set_note` and `clear_note` change them.
 
-    def set(self, name: str, message: str, remedy: str, *, severe: bool = False) -> None:
+    def set(self, name: str, message: str, remedy: str = SEE_STATUS, *, severe: bool = False) -> None:
         """Adds a condition, or replaces the one with this name."""
         condition = Condition(name, message, remedy, severe)
         if self._by_name.get(name) != condition:

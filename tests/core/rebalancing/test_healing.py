@@ -151,7 +151,7 @@ def test_one_machine_heals_after_another_but_a_refill_may_begin_again():
     assert step_for(document, "n5", "n1", claims={new.id: True}).following.lost == [new.id]
     document = step_for(document, "n5").following
     assert not document.bootstrapping
-    with pytest.raises(ChangeRefused, match=r"the copies of n5 are still being made.*'ringwise remove' of n4"):
+    with pytest.raises(ChangeRefused, match=r"the copies of n5 are still being made"):
         step_for(document, "n4")
 
 

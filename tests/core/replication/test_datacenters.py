@@ -255,7 +255,7 @@ def test_the_removal_waits_for_a_survivor_that_is_down() -> None:
     assert world.write(holder, NEW, LINEARIZABLE)
     world.split(holder)
     world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
-    world.until(lambda: f"start {holder.name} again" in str(node.conditions.all()))
+    world.until(lambda: f"the removal of members waits for {holder.name}" in str(node.conditions.all()))
     assert not world.write(node, b"a second holder", LINEARIZABLE)
     world.heal()
     world.split(*world.eu)

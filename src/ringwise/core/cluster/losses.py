@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence, Set
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import copies_decided_by
@@ -58,17 +58,37 @@ def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
     gone = set(lost)
     if len(set(document.voters) - gone) < document.majority():
         return True
+    gone.update(document.bootstrapping)  # These vote, but cannot give data to others.
     datacenter_of = {member.id: member.dc for member in document.members}
 
-    def is_stuck(owners: Sequence[NodeId]) -> bool:
-        """An empty node copies from all other owners, or from a majority."""
-        count = len(gone.intersection(owners))
-        return count > 1 and 2 * count >= len(owners)
+    # An empty node copies from all other owners, or from a majority.
+    return any(_is_stuck(document.routes[number].lists[0], gone, datacenter_of) for number in document.used_numbers)
 
-    lists = (document.routes[number].lists[0] for number in document.used_numbers)
-    return any(
-        is_stuck(owners) or is_stuck([owner for owner in owners if datacenter_of[owner] == datacenter])
-        for owners in lists
-        if len(gone.intersection(owners)) > 1
-        for datacenter in document.datacenters
-    )
+
+def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
+    """Returns whether empty nodes would get the places of these members, and be filled.
+
+    They get them only when no slot moves. A move that has switched ends when enough of its earlier owners have heard of that. A
+    removed owner never does, so a lost one beside it would hold up the move, and with it its own successor.
+    """
+    silent = document.former_ids.union(lost)
+    datacenter_of = {member.id: member.dc for member in document.members}
+    for number in document.used_numbers:
+        lists, phase = document.routes[number]
+        if (
+            phase == SWITCHED
+            and any(owner in lost for owner in lists[0])
+            and _is_stuck(lists[0], silent, datacenter_of)
+        ):
+            return False
+    return not needs_recovery(document, lost)
+
+
+def _is_stuck(owners: Sequence[NodeId], gone: Set[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
+    """Returns whether several of these owners are gone, and at least half of all, or of those in one data centre."""
+    if len(gone & {*owners}) < 2:
+        return False
+    datacenters = {datacenter_of[owner] for owner in owners}
+    parts = [[owner for owner in owners if datacenter_of[owner] == name] for name in datacenters]
+    counts = ((len(gone & {*part}), len(part)) for part in (owners, *parts))
+    return any(count > 1 and 2 * count >= total for count, total in counts)

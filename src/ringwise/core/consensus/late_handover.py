@@ -72,7 +72,6 @@ class LateHandover(NodeProtocol):
             self._conditions.set(
                 "hints_unreadable",
                 "this node cannot read a write that it keeps for others, so no deleted keys are removed from the disks",
-                "check the disk; if it is bad, run 'ringwise replace' for this node, and start it on another one",
             )
         elif state and rkey[:BUCKET_BYTES] in self._store.held:  # S13: an undo needs it.
             self._failed.append(key)

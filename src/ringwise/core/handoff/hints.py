@@ -522,7 +522,6 @@ class HintedHandoff(NodeProtocol):
                 self._conditions.set(
                     "hints_unreadable",
                     "this node cannot read which writes it keeps for others, so no deleted keys are removed from the disks",
-                    "check the disk; if it is bad, run 'ringwise replace' for this node, and start it on another one",
                 )
             self._load_step = 1
 

@@ -100,8 +100,7 @@ class GivenUpSlots(CopySearch):
             return up
         names = ", ".join(map(self._topology.name_of, down))
         text = f"slots get fewer owners, and this node waits until {names} has all their data"
-        remedy = "replace" if replicas.removed else "abort"
-        self._conditions.set("slots_wait", text, f"start {names} again, or run 'ringwise {remedy}'")
+        self._conditions.set("slots_wait", text)
         return []
 
     def _is_same(self, owner: NodeId, rkey: bytes) -> None:
@@ -138,6 +137,5 @@ class GivenUpSlots(CopySearch):
         self._conditions.set(
             "slots_wait",
             "slots get fewer owners, and this node cannot read some of the copies that the others need",
-            "run 'ringwise abort', then check the disk; if it is bad, run 'ringwise replace' for this node",
         )
         return False

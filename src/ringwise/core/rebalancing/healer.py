@@ -19,7 +19,7 @@ from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.errors import Overloaded
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Absence
-from ringwise.core.rebalancing.healing import Remedy, can_refill, claimed_by, next_step, set_delay
+from ringwise.core.rebalancing.healing import Remedy, can_refill, claimed_by, is_upgrading, next_step, set_delay
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 INTERVAL_MS = 1_000.0
@@ -113,7 +113,7 @@ class Healer(NodeProtocol):
         if first != self._peers.me:
             self._peers.post_over_any_link(first, report)
             self._show(None)
-        elif any(self._topology.formats.get(node, 0) > document.format for node in members):
+        elif is_upgrading(self._topology):
             self._show(ChangeRefused("an upgrade is under way"))
         elif not self._is_busy:
             self._is_busy = True
@@ -163,7 +163,6 @@ class Healer(NodeProtocol):
             self._conditions.set(
                 "healing_blocked",
                 f"healing does nothing about {down}: {outlook.reason}",
-                "start what is down, or add a machine with --join; 'ringwise remove' and 'ringwise replace' work as usual",
             )
         else:
             self._conditions.clear("healing_blocked")
@@ -173,7 +172,6 @@ class Healer(NodeProtocol):
             self._conditions.set(
                 "healing_planned",
                 f"healing {outcome} {names} {when}",
-                f"to prevent that, start {names} on its own data, or run 'ringwise heal off'",
             )
         else:
             self._conditions.clear("healing_planned")

@@ -23,6 +23,7 @@ from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.ring import slots_of_bucket
 from ringwise.core.cluster.slot_moves import declare_all_lost, remove_all
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.messages import Absence
 
 DELAY_S_MAX = 30 * 86_400
@@ -62,6 +63,11 @@ def may_return(document: Document, former: Former, address: tuple[str, int]) -> 
     """
     is_put_back = any((each.name, each.address) == (former.name, address) for each in document.members)
     return bool(document.heal_after_s) and (former.how == GIVEN_UP or (former.how == REPLACED and is_put_back))
+
+
+def is_upgrading(topology: Topology) -> bool:
+    """Returns whether a member knows a newer format than the cluster uses. Healing does nothing meanwhile."""
+    return any(topology.formats.get(node, 0) > topology.format for node in topology.members)
 
 
 def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
@@ -111,10 +117,7 @@ def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -
     if (count := len(set(map(machine_of, down)))) > 1:
         raise ChangeRefused(f"they are on {count} machines, which may only be cut off, and may still take writes")
     if earlier := [each for each in without_data if machine_of(each) != machine_of(down[0])]:
-        raise ChangeRefused(
-            f"the copies of {names_of(earlier)} are still being made, and may wait for a second machine: "
-            f"if that is lost, too, only 'ringwise remove' of {names_of(down)} ends this"
-        )
+        raise ChangeRefused(f"the copies of {names_of(earlier)} are still being made")
 
 
 def _is_quorum(document: Document, without_data: Sequence[Member]) -> bool:

@@ -198,7 +198,7 @@ class Rebalancing(NodeProtocol):
         waiting = document.waits_for_survivors if document.survivors else []
         if names := ", ".join(member.name for member in waiting if not self._peers.is_up(member.id)):
             text = f"the removal of members waits for {names}, which may have the last copy of a write"
-            self._conditions.set("removal_waits", text, f"start {names} again, or run 'ringwise replace'")
+            self._conditions.set("removal_waits", text)
         else:
             self._conditions.clear("removal_waits")
 

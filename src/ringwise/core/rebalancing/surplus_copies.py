@@ -98,6 +98,5 @@ class SurplusCopies(CopySearch):
         self._conditions.set(
             "copies_unreadable",
             "this node has copies of keys that other nodes own now, and cannot read them",
-            "check the disk; if it is bad, run 'ringwise replace' for this node, and start it on another one",
         )
         return True

@@ -246,9 +246,7 @@ class Bootstrap(NodeProtocol):
         names = ", ".join(map(self._topology.name_of, self.waits_for))
         if names:
             text = f"this node copies its data from other owners, and waits for {names}"
-            self._conditions.set(
-                "fill_waits", text, f"start {names} again; if that is impossible, run 'ringwise recover'"
-            )
+            self._conditions.set("fill_waits", text)
         else:
             self._conditions.clear("fill_waits")
 

@@ -152,8 +152,6 @@ class Refill(NodeProtocol):
             self._conditions.set(
                 "records_lost",
                 f"this node has lost records in {slots:,} of its slots with a damaged block, and needs the other owners for them",
-                "start all members that are down, and it heals by itself. If no other node has these keys, restore a backup, "
-                "or go on without them: stop this node, and run 'ringwise recover --data-dir' with its directory",
                 severe=True,
             )
         else:

@@ -195,7 +195,6 @@ class RecordLoader:
         self._conditions.set(
             "records_damaged",
             "records on this node's disk are damaged; each is fetched from the other owners when it is found",
-            "check the disk (dmesg, SMART); if it is bad, run 'ringwise replace' for this node, and start it on another one",
         )
 
     def _fetch(self, slot: int, rkey: bytes, operation: Operation) -> None:

@@ -109,8 +109,6 @@ class Healing:
         self._conditions.set(
             "file_damaged",
             f"a file on this node's disk is damaged, and the node cannot heal it: {reason}",
-            "if the disk is full, free some space; otherwise stop this node, run 'ringwise replace' for it, and start it "
-            "on an empty directory with --join. If no other node has its keys, restore a backup",
             severe=True,
         )
 

@@ -16,15 +16,15 @@ RW.MEMBERS RECOVER name …                             goes on without the memb
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Annotated
 
 from ringwise.core.cluster.change_preview import Preview, count_slots, preview, preview_regrouping, requested_change
 from ringwise.core.cluster.copies import datacenter_named, label_of
-from ringwise.core.cluster.document import COPYING, SWITCHED, Document
+from ringwise.core.cluster.document import COPYING, SWITCHED, Document, NodeId
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
-from ringwise.core.cluster.losses import needs_recovery
+from ringwise.core.cluster.losses import can_replace, losses
 from ringwise.core.cluster.machine_changes import drain_machine, remove_machine
 from ringwise.core.cluster.machines import machine_names, machine_of
 from ringwise.core.cluster.racks import critical_racks
@@ -32,6 +32,7 @@ from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Refused
 from ringwise.core.fibers import wait
+from ringwise.core.rebalancing.healing import can_refill, is_upgrading
 from ringwise.server.commands.admin.replace import change_machine, copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
@@ -178,7 +179,8 @@ def _status(node: Node) -> Value:
     return {
         "epoch": document.epoch,
         "down": [*sorted(down)],
-        "needs_recovery": int(bool(down) and needs_recovery(document, down.values())),
+        "needs_recovery": int(bool(down) and not can_replace(document, down.values())),
+        **_outage(node, document, down.values()),
         "copy_keys_per_s": document.copy_keys_per_s or node.config.bootstrap_keys_per_s,
         "heal_after_s": document.heal_after_s,
         "changing": int(bool(document.settled)),
@@ -198,6 +200,17 @@ def _status(node: Node) -> Value:
         "slot_bytes": _keys_in_slot(node) * node.key_counts.record_bytes,
         "members": members,
         "copying": copying(node),
+    }
+
+
+def _outage(node: Node, document: Document, down: Collection[NodeId]) -> dict[bytes | str, Value]:
+    """Returns what follows if the members that are down are lost. admin/next_step.py chooses its advice by that."""
+    lost = losses(document, down) if down else []
+    return {
+        "lacks_voters": int(len(set(document.voters).difference(down)) < document.majority()),
+        "healing_can_refill": int(bool(down) and not is_upgrading(node.topology) and can_refill(document, down)),
+        "slots_without_copy": sum(each.without_copy for each in lost),
+        "slots_without_majority": sum(each.without_majority for each in lost),
     }
 
 

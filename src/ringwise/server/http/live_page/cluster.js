@@ -29,6 +29,8 @@ function showCluster(cluster) {
   ].join(" · "));
   byId("attention").hidden = !cluster.attention.length;
   show("remedies", ...cluster.attention.map(line => html("li", {}, line)));
+  byId("next-step").hidden = !cluster.next_step;
+  show("next-step", cluster.next_step ? `Next step: ${cluster.next_step.text}` : "");
   byId("notes").hidden = !cluster.notes.length;
   show("note-lines", ...cluster.notes.map(line => html("li", {}, line)));
   showChange(cluster.change);

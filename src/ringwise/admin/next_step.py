@@ -1,0 +1,236 @@
+"""Derives the one thing that an operator should do next from the state of the whole cluster.
+
+A member that is down may need `replace`, `remove`, `recover` or nothing at all. That depends on the other members, so no single
+condition can say it. The rules are tried in the order of `next_step`. After each step, the operator asks `status` again.
+
+Invariants
+- A command is advised only if the cluster accepts it in this state.
+- Data are given up only after the advice to start their member, and the step says what is lost.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence, Set
+from dataclasses import asdict, dataclass
+
+from ringwise.admin.cluster_status import EMPTY, FOREIGN, ClusterStatus, MemberStatus, shared_machines
+
+Members = Sequence[MemberStatus]
+
+# These are names of conditions.
+BAD_DISK = {"records_damaged", "hints_unreadable", "copies_unreadable", "file_damaged"}
+NO_ROOM = {"disk_full", "refill_lacks_room", "log_failed", "flush_failed", "space_kept"}
+
+
+@dataclass
+class NextStep:
+    action: str  # It tells programs the kind of the step (docs/reference/json.md).
+    members: list[str]  # The action is about these.
+    text: str
+    command: str = ""  # The text names it. With the action `start`, it is for members that are lost for good.
+
+
+def next_step(cluster: ClusterStatus) -> NextStep | None:
+    """Returns what to do next, or None if all is well, or if the lines that need attention have their own remedies."""
+    return (
+        _stop_copies(cluster)
+        or _restore_links(cluster)
+        or _bring_back(cluster)
+        or _free_space(cluster.members)
+        or _finish_changes(cluster)
+        or _mend_disks(cluster)
+        or _add_members(cluster)
+    )
+
+
+def status_fields(cluster: ClusterStatus) -> dict[str, object]:
+    """Returns the state with its next step, as `status --json` and the live page get it."""
+    step = next_step(cluster)
+    return {**asdict(cluster), "next_step": step and asdict(step)}
+
+
+# -- members that run
+
+
+def _stop_copies(cluster: ClusterStatus) -> NextStep | None:
+    """Comes first, because a node on a copy of a directory is refused, and then looks like one behind a firewall."""
+    if forked := _having({"cluster_forked"}, cluster.members):
+        text = (
+            "stop the side whose writes are to be dropped, and empty its directories; "
+            "then run 'ringwise status' at the other side"
+        )
+        return _step("choose", forked, text)
+    if running := [each for each in cluster.members if each.outdated and each.answers]:
+        text = (
+            f"stop {_names(running)}, because the others refuse an outdated directory; "
+            "then run 'ringwise status' at another member"
+        )
+        return _step("stop", running, text)
+    return None
+
+
+def _restore_links(cluster: ClusterStatus) -> NextStep | None:
+    """Comes before any loss, because a member that runs has its data, and `recover` refuses to give it up."""
+    if cut_off := [each for each in cluster.members if each.cut_off]:
+        return _step("run", cut_off, "end the partition with 'ringwise dev heal'", "ringwise dev heal")
+    if unlinked := [each for each in cluster.members if (each.answers or each.refusal) and not each.linked]:
+        text = f"if this lasts, open the peer port of {_names(unlinked)}, and give all members the same credentials"
+        return _step("connect", unlinked, text)
+    return None
+
+
+# -- members that are down
+
+
+def _bring_back(cluster: ClusterStatus) -> NextStep | None:
+    down = [each for each in cluster.members if each.is_down]
+    if not down:
+        return None
+    if foreign := [each for each in down if each.in_its_place == FOREIGN]:
+        text = f"stop what runs at the address of {_names(foreign)}, because it belongs to another cluster"
+        return _step("stop", foreign, text)
+    if not cluster.formed:
+        return _begin_again(cluster, down)
+    if cluster.has_only_copy and any(each.outdated for each in down):
+        last_resort = (
+            "keep the outdated directory, which may have the only copy of some slots: stop all members, run "
+            "'ringwise recover --snapshot' on each, and start them. Later writes to those slots are lost"
+        )
+        return _start_or(down, last_resort, "ringwise recover --snapshot")
+    if command := _removal_of_datacenter(cluster, down):
+        return _give_up(cluster, down, command)
+    if cluster.needs_recovery:
+        return _give_up(cluster, down, "ringwise recover")
+    return _take_turns(cluster, down)
+
+
+def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
+    """A cluster without data needs no command, and accepts none."""
+    if cluster.lacks_voters:
+        return _start_or(down, "start all nodes on empty directories, since the cluster holds no data yet")
+    return _start_or(down, "use an empty directory and --join, since the cluster holds no data yet")
+
+
+def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
+    """Returns the command if just the members of one data centre are down, and all keys have copies elsewhere."""
+    name = down[0].datacenter
+    if not name or cluster.has_only_copy or down != [each for each in cluster.members if each.datacenter == name]:
+        return ""
+    return f"ringwise remove --datacenter {shlex.quote(name)}" + (" --force" if cluster.lacks_voters else "")
+
+
+def _take_turns(cluster: ClusterStatus, down: Members) -> NextStep:
+    """Enough members are left to fill the others, but the owners of a slot are filled one at a time (T4)."""
+    if places := [each for each in down if each.lost and each.in_its_place != EMPTY]:
+        return _step("refill", places, f"start {_names(places)} on an empty directory, with --join")
+    undecided = [each for each in down if not each.lost]
+    if not undecided:
+        return _await_empty_nodes(down)
+    if filling := [each for each in cluster.members if each.refilling and not each.is_down]:
+        return _start_or(undecided, f"wait until {_names(filling)} is filled, and run 'ringwise status' again")
+    # A member that was being filled holds up all others. The next is one whose directory is known to be unusable.
+    member = max(undecided, key=lambda each: (each.refilling, each.in_its_place == EMPTY or each.outdated))
+    machine = shared_machines(cluster.members).get(member.machine, [])
+    is_whole_machine = bool(machine) and all(each in undecided for each in machine)
+    meant = machine if is_whole_machine else [member]
+    argument = f"--machine {shlex.quote(member.machine)}" if is_whole_machine else shlex.quote(member.name)
+    if not (any(each.weight for each in meant) or cluster.has_only_copy):
+        return _give_up(cluster, meant, f"ringwise remove {argument}")
+    if not cluster.healing_can_refill:
+        return _give_up(cluster, meant, f"ringwise replace {argument}")
+    if member.in_its_place == EMPTY:
+        return _await_empty_nodes([member])
+    if _having({"healing_planned"}, cluster.members):
+        return _start_or(meant, "leave it to healing, which 'ringwise heal off' would prevent")
+    return _start_or(meant, "use an empty directory and --join, and healing refills it")
+
+
+def _await_empty_nodes(members: Members) -> NextStep:
+    text = f"wait until the empty node has taken the place of {_names(members)}; if it does not, its log says why"
+    return _free_space(members) or _step("wait", members, text)
+
+
+def _give_up(cluster: ClusterStatus, members: Members, command: str) -> NextStep:
+    return _start_or(members, f"run '{command}'{_loss_text(cluster)}", command)
+
+
+def _start_or(members: Members, last_resort: str, command: str = "") -> NextStep:
+    """Returns the advice to start these members, and what to do if their directories are lost."""
+    which = "newest" if any(each.outdated for each in members) else "own"
+    where = f"its {which} directory; if that is" if len(members) == 1 else f"their {which} directories; if these are"
+    return _step("start", members, f"start {_names(members)} on {where} lost for good, {last_resort}", command)
+
+
+def _loss_text(cluster: ClusterStatus) -> str:
+    """Returns a sentence on what is lost with the members that are down, or nothing if a majority has all their writes."""
+    if cluster.slots_without_copy is None and cluster.needs_recovery:
+        return ". Acknowledged writes may be lost with the members that are down"
+    parts = []
+    if cluster.slots_without_copy:
+        parts.append(f"all keys in {cluster.slots_without_copy:,} slots are lost, unless a backup has them")
+    if cluster.slots_without_majority:
+        parts.append(f"acknowledged writes may be lost in {cluster.slots_without_majority:,} slots")
+    return f". Without the members that are down, {', and '.join(parts)}" if parts else ""
+
+
+# -- all members run
+
+
+def _free_space(members: Members) -> NextStep | None:
+    """Is asked only while the other members have all data, so that no folder has the last copy of a key."""
+    full = [each for each in _having(NO_ROOM, members) if "set_aside" in each.notes]
+    if not full:
+        return None
+    return _step("delete", full, f"delete the set-aside-* folders of {_names(full)}, or enlarge the disk")
+
+
+def _finish_changes(cluster: ClusterStatus) -> NextStep | None:
+    """Comes before a bad disk, because no second owner of a slot should stop while one is being filled."""
+    if back := [each for each in cluster.members if each.lost]:
+        text = f"stop {_names(back)} if an empty node is to take its place; otherwise it keeps that after a minute"
+        return _step("wait", back, text)
+    if filling := [each for each in cluster.members if each.refilling]:
+        return _step("wait", filling, f"wait until {_names(filling)} is filled, and stop no other member until then")
+    waiting = _having({"slots_wait"}, cluster.members)
+    if unreadable := [each for each in waiting if "cannot read" in each.conditions["slots_wait"]]:
+        text = f"run 'ringwise abort', and then check the disk of {_names(unreadable)}"
+        return _step("run", unreadable, text, "ringwise abort")
+    return None
+
+
+def _mend_disks(cluster: ClusterStatus) -> NextStep | None:
+    """Names no command that gives data up. Once the member is stopped, `_bring_back` chooses it, and says what is lost."""
+    replace = "stop that member, and 'ringwise status' at another one says how to replace it"
+    if lacking := _having({"records_lost"}, cluster.members):
+        text = (
+            f"wait until {_names(lacking)} has fetched its keys. If no other member has them, restore a backup, "
+            "or go on without them: stop that member, and run 'ringwise recover --data-dir' with its directory"
+        )
+        return _step("wait", lacking, text)
+    if damaged := _having(BAD_DISK, cluster.members):
+        text = f"check the disk of {damaged[0].name} (dmesg, SMART, free space); if it is bad, {replace}"
+        return _step("check", damaged[:1], text)
+    if colliding := _having({"dot_collisions"}, cluster.members):
+        text = f"if a directory was restored from a copy, {replace}. Then restart {_names(colliding)}"
+        return _step("check", colliding, text)
+    return None
+
+
+def _add_members(cluster: ClusterStatus) -> NextStep | None:
+    if 0 < len(cluster.members) < cluster.replicas:
+        return _step("add", [], "start more nodes with --join, on empty directories")
+    return None
+
+
+def _having(conditions: Set[str], members: Members) -> list[MemberStatus]:
+    """Returns the members that have one of these conditions."""
+    return [each for each in members if conditions & each.conditions.keys()]
+
+
+def _step(action: str, members: Members, text: str, command: str = "") -> NextStep:
+    return NextStep(action, [each.name for each in members], text, command)
+
+
+def _names(members: Members) -> str:
+    return ", ".join(each.name for each in members)
