@@ -128,7 +128,7 @@ def test_a_flush_waits_for_that_too():
     assert flushes == [None] and node.topology.epoch > epoch
 
 
-def test_outdated_members_that_are_a_majority_cannot_be_replaced():
+def test_one_condition_names_all_outdated_members_with_their_addresses():
     cluster = Marking()
     first, *others = cluster.nodes
     images = list(map(cluster.disk, others))
@@ -136,8 +136,8 @@ def test_outdated_members_that_are_a_majority_cannot_be_replaced():
     for node, image in zip(others, images, strict=True):
         cluster.connect(cluster.run_on(node, image), first)
     cluster.wait(100)
-    [remedy] = [each.remedy for each in first.conditions.all() if each.name == "member_outdated"]
-    assert "'ringwise recover'" in remedy and "replace" not in remedy
+    [message] = [each.message for each in first.conditions.all() if each.name == "member_outdated"]
+    assert all(f" {node.name} (at " in message for node in others), "status finds them by these words"
 
 
 def test_a_read_waits_for_that_even_if_the_copy_is_from_before_the_cluster_has_formed():
@@ -256,8 +256,7 @@ def test_the_only_copy_of_some_slots_is_not_to_be_replaced():
     cluster.wait(100)
     settings = SimpleNamespace(data_dir=Path("data"), shares_ports=False)
     refusal = refusal_of(copy.copy_guard.verdict, "n1", settings, copy.topology.document)
-    for text in map(str, (refusal, *first.conditions.all())):
-        assert "stop all members" in text and "recover --snapshot" in text and "replace" not in text
+    assert "stop all members" in str(refusal) and "recover --snapshot" in str(refusal) and "replace" not in str(refusal)
     assert conditions(first) == ["member_outdated"]
 
 

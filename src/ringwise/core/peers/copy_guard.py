@@ -21,9 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
-from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.lineage import RUN_BYTES, Copy, Duplicate, Forked, Mark, Outdated, Undecided, compare
-from ringwise.core.cluster.losses import has_only_copy, needs_recovery
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link
@@ -94,7 +92,6 @@ class CopyGuard:
         self._has_served = False  # It has been released, and has had a link to a member since.
         self._is_member = peers.me in topology.members
         self._admission: tuple[NodeId, KnownMarks] | None = None  # This is the last word of a member that admits it.
-        self._remedy: tuple[object, str] = None, ""  # It keeps the last result of `_remedy_for_outdated`.
         self._shown: dict[Copy, tuple[Hello, float]] = {}  # These are conditions until the given time.
 
     def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
@@ -328,7 +325,6 @@ class CopyGuard:
             self._conditions.set(
                 "member_outdated",
                 f"an outdated copy of the directory of {outdated} was refused",
-                f"start the member on its newest directory; if that is lost or refused: {self._remedy_for_outdated()}",
             )
         else:
             self._conditions.clear("member_outdated")
@@ -344,8 +340,6 @@ class CopyGuard:
             self._conditions.set(
                 "cluster_forked",
                 f"this node and {forked} belong to two copies of the cluster, and refuse each other",
-                "stop the side whose writes are to be dropped, and empty its directories; if members are then missing, "
-                "ask the other side for 'ringwise replace', or for 'ringwise recover' if it has no majority",
             )
         else:
             self._conditions.clear("cluster_forked")
@@ -353,23 +347,3 @@ class CopyGuard:
     def _shown_names(self, kind: type[Copy]) -> str:
         hellos = [hello for copy, (hello, _) in self._shown.items() if isinstance(copy, kind)]
         return ", ".join(sorted(f"{each.name} (at {each.host}:{each.peer_port})" for each in hellos))
-
-    def _remedy_for_outdated(self) -> str:
-        members = sorted(copy.member for copy in self._shown if isinstance(copy, Outdated))
-        document = self._topology.document
-        if document is not None and self._remedy[0] != (state := (document.epoch, members)):
-            self._remedy = state, _remedy_for_lost(document, members)
-        return self._remedy[1]
-
-
-def _remedy_for_lost(document: Document, members: list[NodeId]) -> str:
-    """Returns what an operator can do if these members have only outdated directories."""
-    if has_only_copy(document, members):
-        return (
-            "keep the old one, which has the only copy of some slots; stop all members, and run "
-            "'ringwise recover --snapshot' on each"
-        )
-    if needs_recovery(document, members):
-        return "stop the outdated nodes, and ask this one for 'ringwise recover', because the others have no majority"
-    command = " && ".join(f"ringwise replace {each.name}" for each in document.members if each.id in members)
-    return f"{command}, and start it on an empty directory, with --join"
