@@ -76,7 +76,8 @@ class Operated(Site):
         for node in self.members():
             old = [each.member for each in self.snapshots.values() if each.id in node.topology.members]
             if names := ", ".join(f"{each.name} (at {each.host}:{each.peer_port})" for each in old):
-                node.conditions.set("member_outdated", f"an outdated copy of the directory of {names} was refused")
+                message = f"an outdated copy of the directory of {names} was refused"
+                node.conditions.set("member_outdated", message, "start the member on its newest directory")
             else:
                 node.conditions.clear("member_outdated")
 

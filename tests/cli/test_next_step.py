@@ -48,7 +48,9 @@ def lose_two(monkeypatch, delay):
     """n3 is being filled when the disk of n2 is emptied."""
     site = Operated(monkeypatch, "a b c")
     site.command(f"heal {delay}")
-    befall(site, "filling", "n3")
+    site.stop("n3", is_lost=True)
+    site.command("replace n3")
+    site.slow_down(site.start_on_empty_disk("n3"))
     site.wait(0.1)
     befall(site, "empty", "n2")
     site.wait(10)
