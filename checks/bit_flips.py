@@ -14,6 +14,7 @@ pass `ringwise check`, and have all keys by itself. Anti-entropy is off, so that
 from __future__ import annotations
 
 import hashlib
+import json
 import shutil
 import subprocess
 import threading
@@ -35,6 +36,7 @@ from harness.trials import Parser, Trial
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import HINTS, is_page
+from ringwise.core.status_conditions import SEE_STATUS
 from ringwise.core.store.step_rows import STEPS
 from ringwise.storage.engine import SUMMARY_KEYS
 
@@ -224,7 +226,15 @@ class Run:
 
     def follow(self, complaint: str) -> None:
         victim = self.victim
-        if "ringwise replace" in complaint:
+        if SEE_STATUS in complaint:
+            status = json.loads(ringwise("status", "--json", "--port", victim.port).stdout or "{}")
+            advice = (status.get("next_step") or {}).get("text", "")
+        else:
+            advice = complaint
+        if advice.startswith("start n2 ") and self.is_n2_down:
+            self.remedies.append("start n2")
+            self.start_n2()
+        elif "how to replace it" in advice or "ringwise replace" in complaint:
             self.trial.expect(not self.case.must_heal, f"it has not healed: {complaint}")
             self.remedies.append("replace")
             victim.stop()
@@ -233,10 +243,7 @@ class Run:
             victim.log.unlink()
             victim.start()
             servers.until(lambda: " filled " in victim.log.read_text(), "the new node is filled", PATIENCE_S)
-        elif "start all members" in complaint and self.is_n2_down:
-            self.remedies.append("start n2")
-            self.start_n2()
-        elif "recover --data-dir" in complaint and self.case.nodes == 1:
+        elif "recover --data-dir" in advice and self.case.nodes == 1:
             self.remedies.append("recover")
             victim.stop()
             victim.start()  # so that the cache has no key
