@@ -234,7 +234,7 @@ class Run:
         if advice.startswith("start n2 ") and self.is_n2_down:
             self.remedies.append("start n2")
             self.start_n2()
-        elif "how to replace it" in advice or "ringwise replace" in complaint:
+        elif "otherwise stop that member" in advice or "ringwise replace" in complaint:
             self.trial.expect(not self.case.must_heal, f"it has not healed: {complaint}")
             self.remedies.append("replace")
             victim.stop()

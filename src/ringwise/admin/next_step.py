@@ -19,7 +19,7 @@ from ringwise.admin.cluster_status import EMPTY, FOREIGN, ClusterStatus, MemberS
 Members = Sequence[MemberStatus]
 
 # These are names of conditions.
-BAD_DISK = {"records_damaged", "hints_unreadable", "copies_unreadable", "file_damaged"}
+BAD_DISK = {"records_damaged", "hints_unreadable", "copies_unreadable"}
 NO_ROOM = {"disk_full", "refill_lacks_room", "log_failed", "flush_failed", "space_kept"}
 
 
@@ -208,8 +208,11 @@ def _mend_disks(cluster: ClusterStatus) -> NextStep | None:
             "or go on without them: stop that member, and run 'ringwise recover --data-dir' with its directory"
         )
         return _step("wait", lacking, text)
+    if broken := _having({"file_damaged"}, cluster.members):
+        text = f"if the disk of {broken[0].name} is full, free some space; otherwise {replace}"
+        return _step("check", broken[:1], text)
     if damaged := _having(BAD_DISK, cluster.members):
-        text = f"check the disk of {damaged[0].name} (dmesg, SMART, free space); if it is bad, {replace}"
+        text = f"check the disk of {damaged[0].name} (dmesg, SMART); if it is bad, {replace}"
         return _step("check", damaged[:1], text)
     if colliding := _having({"dot_collisions"}, cluster.members):
         text = f"if a directory was restored from a copy, {replace}. Then restart {_names(colliding)}"
