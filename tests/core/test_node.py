@@ -415,7 +415,7 @@ def test_b1_order_holds_at_a_node_that_owns_no_copy() -> None:
     assert isinstance(error(heard, 90), UnknownOutcome) and isinstance(error(heard, 91), QuorumNotReached)
 
 
-def test_r1_what_was_forwarded_to_a_node_that_dies_is_forwarded_once_more() -> None:
+def test_r1_what_was_forwarded_to_a_node_that_dies_is_not_forwarded_again() -> None:
     cluster, heard = Cluster(5), Heard()
     key = b"k"
     owners = cluster.nodes[0].topology.owners[slot_of(key)]
@@ -429,8 +429,7 @@ def test_r1_what_was_forwarded_to_a_node_that_dies_is_forwarded_once_more() -> N
             cluster.cut(node, first)
     for _ in range(13):  # R1: the sender waits for the deadline of the owner.
         cluster.pass_time(cluster.config.request_timeout_ms / 10)
-    assert heard.outcomes[0][0] == "stored"
-    assert isinstance(error(heard, 1), UnknownOutcome), "a put with a context is not sent twice"
+    assert isinstance(error(heard, 0), UnknownOutcome) and isinstance(error(heard, 1), UnknownOutcome)
 
 
 def test_t3_the_first_write_forms_the_cluster() -> None:

@@ -4,11 +4,15 @@ import sys
 from math import inf
 
 import pytest
+from tests.core.nodes import Heard
 from tests.core.transcript import Scene
+from tests.server.racing import Client
 
 from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import QUORUM
 from ringwise.core.timers import SOON, Deadlines, Signal, Timers
 from ringwise.core.turn_clock import TurnClock
+from ringwise.server.connection.clients import Clients
 from ringwise.sim.forgotten_timers import forgotten_timers
 
 
@@ -114,14 +118,16 @@ def lines_run_by_timers(scene, ms):
 
 def hold_keys(scene, count):
     scene.command("drop", "a>*", "Write")
-    scene.send_in_one_turn("a", [f"INCR key{n}" for n in range(count)])
+    for n in range(count):
+        scene.node("a").update(b"key%d" % n, "append", (b"x", 100), QUORUM, Heard(), 0)
     scene.run()
     assert len(scene.node("a").reservations.names) == count
 
 
 def block_clients(scene, count):
+    clients = Clients()
     for n in range(count):
-        scene.send("a", f"BLPOP key{n} 0")
+        Client(scene, scene.node("a"), clients).start(line for line in [f"BLPOP key{n} 0"])
     scene.command("tick", 3_000)
     assert len(scene.node("a").waiters._places) == count
 

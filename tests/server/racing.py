@@ -54,8 +54,8 @@ class Exchange:
 
 
 class Client(Connection):
-    def __init__(self, cluster, node):
-        super().__init__(node)
+    def __init__(self, cluster, node, clients=None):
+        super().__init__(node, clients)
         self.cluster, self.history = cluster, []
         self._later = cluster.due.setdefault(node.id, [])
 

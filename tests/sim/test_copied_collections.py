@@ -52,9 +52,12 @@ def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(he
     day.wait(3_000)
     third.start()
     day.until(lambda: all(all(map(node.is_up, node.topology.members)) for node in day.cluster.nodes))
-    third.input(third.node.repair.begin)
-    day.until(lambda: third.node.repair.tally.rounds)
-    assert third.node.repair.tally.received == 5 and len(heads) == 5
+    tally = third.node.repair.tally
+    while tally.rounds == tally.unanswered < 5:  # The copies overload a tiny memtable, which ends a round early.
+        day.until(lambda: third.node.store.pressure < 1)
+        third.input(third.node.repair.begin)
+        day.until(lambda rounds=tally.rounds: tally.rounds > rounds)
+    assert tally.received == 5 and len(set(heads)) == 5
     run(day, first, "all", LATER)
     expected = run(day, first, "one", READS)
     assert any(map(is_page, third.medium.records)) == (memtable_bytes < 1_000_000)

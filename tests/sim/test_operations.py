@@ -272,7 +272,7 @@ def test_twice(story: Story) -> None:
     state = versions.merge(first, again)
     assert story.end(state, state, state) == ["twice"]
     operation.context = b""
-    assert story.end(state, state, state) == [], "a blind write may be sent to a second owner"
+    assert story.end(state, state, state) == ["twice"], "a blind write is not sent to a second owner either"
 
 
 MISTAKES: dict[str, Callable[[list[Dot]], list[Dot]]] = {

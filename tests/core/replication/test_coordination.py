@@ -109,6 +109,7 @@ def test_an_update_whose_coordinator_dies_is_applied_once() -> None:
         answer = cluster.back[outsider.id, owners[0].id].wire
     assert answer
     isolate(cluster, owners[0])
+    outsider.note_stopped(owners[0].id)
     cluster.run()
     assert isinstance(error(heard, 0), UnknownOutcome)
     owners[1].get(b"k", ONE, heard, 1)

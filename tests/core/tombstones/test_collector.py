@@ -213,8 +213,8 @@ def test_a_read_that_saw_the_value_is_waited_for() -> None:
     assert gone(cluster)
 
 
-@pytest.mark.parametrize("again", [False, True])
-def test_a_forward_that_was_given_up_is_refused(again: bool) -> None:
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_forward_that_was_given_up_is_refused(is_lost: bool) -> None:
     cluster, heard = cluster_of(4), Heard()
     owners = cluster.nodes[0].topology.owners[slot_of(b"k")]
     taker = next(node for node in cluster.nodes if node.id not in owners)
@@ -222,11 +222,11 @@ def test_a_forward_that_was_given_up_is_refused(again: bool) -> None:
     taker.end_turn()
     target = next(owner for owner in owners if cluster.links[taker.id, owner].wire)
     frames = list(cluster.links[taker.id, target].wire)
-    if again:
-        cluster.links[taker.id, target].wire.clear()  # so another owner coordinates it
+    if is_lost:
+        cluster.links[taker.id, target].wire.clear()
     taker.begin(cluster.wall_ms, cluster.now_ms)
     until(cluster, lambda: bool(heard.outcomes))
-    assert heard.outcomes[0][0] == "stored"
+    assert heard.outcomes[0][0] == ("failed" if is_lost else "stored")
     cluster.nodes[0].update(b"k", "delete", (), ALL, heard, 1)
     cluster.run()
     until(cluster, partial(gone, cluster))

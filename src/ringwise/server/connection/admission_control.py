@@ -99,6 +99,7 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0  # So many holders have ended since the last adjustment.
         self._adjusts = False
         self.dropped_total = self._admitted_total = 0
+        self._watched_until_ms = 0.0  # The requests that wait since an earlier time need no second look.
         node.peers.timers.add(self._watch_clients)
 
     def enter(self, applicant: Applicant) -> bool:
@@ -162,8 +163,11 @@ class AdmissionControl:
         """Runs all the time, so that no request has to set a timer."""
         for holder, work in self.holders.items():
             holder.patience.watch(work.began_ms)
-        for applicant, waiting in self.waiting.items():
+        for applicant, waiting in reversed(self.waiting.items()):
+            if waiting.since_ms < self._watched_until_ms:
+                break
             applicant.patience.watch(waiting.since_ms)
+        self._watched_until_ms = self._now.now_ms - WAITING_MS
         return self._now.now_ms + WAITING_MS
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
