@@ -5,6 +5,7 @@ import re
 import shlex
 import shutil
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -297,7 +298,7 @@ def test_the_recipe_gives_a_staging_cluster_that_has_nothing_to_do_with_producti
 
 def expect_no_alarm_in_log(node):
     log = node.log.read_text()
-    assert not [word for word in ALARMS if re.search(f" condition .*{word}", log)], log
+    assert not [word for word in ALARMS if word in log], log
 
 
 def expect_no_alarm(nodes):
@@ -305,6 +306,44 @@ def expect_no_alarm(nodes):
     for node in nodes:
         expect_no_alarm_in_log(node)
     assert nodes[0].ask("RW.AT", "all", "GET", "key") == "value"
+
+
+# The node reads the Hellos of so many links late, as on a busy machine. It makes marks so often that they overtake late Hellos.
+LATE_HELLOS = """
+import itertools, sys
+from ringwise.cli import main
+from ringwise.core.peers import marks
+from ringwise.runtime.peer_link import PeerLink
+
+def receive(link, data, receive=PeerLink.data_received, numbers=itertools.count()):
+    if link.hello is None and not link.is_incoming and next(numbers) < {late}:
+        link._transport.pause_reading()
+        link._peers.loop.call_later(0.3, resume, link, data, receive)
+    else:
+        receive(link, data)
+
+def resume(link, data, receive):
+    if link._transport is not None:
+        link._transport.resume_reading()
+        receive(link, data)
+
+marks.INTERVAL_MS = 100.0
+PeerLink.data_received = receive
+del sys.argv[1]
+main()
+"""
+
+
+def test_no_alarm_when_marks_overtake_hellos(machine):
+    nodes = cluster_of(machine)
+    nodes[0].ask("RW.AT", "all", "SET", "key", "value")
+    for node in nodes:
+        node.end()
+    for node, late in zip(nodes, (4, 0, 0), strict=True):
+        node.launch(prefix=[sys.executable, "-c", LATE_HELLOS.format(late=late)])
+    for node in nodes:
+        node.wait_for(" ready ")
+    expect_no_alarm(nodes)
 
 
 def test_no_alarm_after_kills_in_each_sync_mode_and_a_crash_loop_in_the_absence_of_a_member(machine):

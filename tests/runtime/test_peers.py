@@ -17,6 +17,7 @@ from tests.runtime.helpers import IdleNode, free_ports, until
 
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.document_changes import first_document, join
+from ringwise.core.cluster.lineage import Overtaken
 from ringwise.core.cluster.paxos_messages import EpochReport
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link
@@ -282,6 +283,18 @@ def test_a_node_of_another_cluster_is_refused_on_both_sides() -> None:
         assert pair.first.ups == 0 and not pair.first.received and not pair.second.received
 
     with_pair(scenario, cluster=b"x" * 16)
+
+
+def test_a_link_whose_hello_was_overtaken_is_dialled_again_without_a_warning(caplog):
+    async def scenario(pair):
+        for node, other in ((pair.first, pair.second), (pair.second, pair.first)):
+            verdicts = iter([Overtaken(other.id, other.member.name)])
+            node.check_hello = lambda _hello, _link, verdicts=verdicts: next(verdicts, None)
+        pair.a.update_dialers()
+        await until(lambda: pair.first.hellos > 1 and bool(pair.first.links))
+        assert not [record.message for record in caplog.records if record.levelname == "WARNING"]
+
+    with_pair(scenario)
 
 
 def test_another_member_at_the_address_is_refused() -> None:

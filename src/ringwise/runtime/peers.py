@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ringwise.core.cluster.lineage import Copy, Undecided
+from ringwise.core.cluster.lineage import Copy, Overtaken, Undecided
 from ringwise.core.peers.introduction import Introduction
 from ringwise.core.peers.messages import Hello, NodeId, encode
 from ringwise.runtime import log
@@ -202,6 +202,9 @@ class Peers:
 
     def _refuse_copy(self, dialer: Dialer | None, link: PeerLink, copy: Copy) -> None:
         """Closes a link for which the node has its own conditions. A seed stays of this cluster."""
+        if isinstance(copy, Overtaken):  # Nothing is wrong, so the link is dialled again without a word.
+            link.end_probe()
+            return
         if link.is_quiet:
             # The peer needs a Hello for its verdict. If that is still open, it may accept this node, and must not dial it.
             link.send_hello(self.hello(self.introduction.recorded_address if isinstance(copy, Undecided) else None))

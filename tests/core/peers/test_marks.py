@@ -11,11 +11,11 @@ from tests.core.tombstones.deletions import CONFIG, gone, set_and_delete, until
 from ringwise.core.cluster import lineage as lineages
 from ringwise.core.cluster.document import BucketRules, Member
 from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.lineage import Duplicate, Forked, Lineage, Mark, Outdated, Undecided
+from ringwise.core.cluster.lineage import Duplicate, Forked, Lineage, Mark, Outdated, Overtaken, Undecided
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.gossip.packets import State
-from ringwise.core.peers.copy_guard import DOUBT_MS, SHOWN_MS
+from ringwise.core.peers.copy_guard import DOUBT_MS, OVERTAKING_MS, SHOWN_MS
 from ringwise.core.peers.marks import INTERVAL_MS
 from ringwise.core.peers.messages import KnownMarks
 from ringwise.runtime.copied_directory import refusal_of
@@ -289,9 +289,34 @@ def test_a_hello_that_a_mark_has_overtaken_raises_no_alarm():
     first, second, _ = cluster.nodes
     late = second.hello()
     cluster.wait(INTERVAL_MS + 100)
-    assert first.check_hello(late) is not None
+    assert [first.check_hello(late), first.check_hello(late)] == [Overtaken(second.id, "n2")] * 2
     cluster.wait(100)
     assert not conditions(first) and first.check_hello(second.hello()) is None
+
+
+def test_neither_does_one_that_a_mark_from_a_third_member_has_overtaken():
+    cluster = Marking()
+    first, second, _ = cluster.nodes
+    new, late = cluster.outsider(), second.hello()
+    cluster.wait(INTERVAL_MS + 100)
+    assert cluster.connect(new, first) == cluster.connect(first, new) == (None, None)
+    cluster.ask_to_join(new, first)
+    assert new.check_hello(late) == Overtaken(second.id, "n2")
+    cluster.wait(100)
+    assert not conditions(new) and new.check_hello(second.hello()) is None
+
+
+def test_a_machine_that_is_put_back_with_its_memory_is_refused_at_once_and_named_soon():
+    cluster = Marking()
+    first, second, _ = cluster.nodes
+    remembered = second.hello()
+    cluster.wait(INTERVAL_MS + 100)
+    cluster.cut(first, second)
+    assert first.check_hello(remembered) is not None
+    cluster.wait(OVERTAKING_MS)
+    assert first.check_hello(remembered) == Outdated(second.id, "n2")
+    cluster.wait(100)
+    assert "member_outdated" in conditions(first)
 
 
 def test_two_copies_of_a_cluster_stay_apart_and_both_go_on():
@@ -389,6 +414,8 @@ def test_a_copy_does_not_get_in_through_a_node_that_joins(is_lost):
     cluster.ask_to_join(new, first)
     assert [new.is_up(each.id) for each in (first, second, copy)] == [True, True, False]
     assert not new.copy_guard.believes(copy.id, (copy.member.host, copy.member.peer_port))
+    assert None not in cluster.connect(new, copy)
+    cluster.wait(OVERTAKING_MS + 100)
     assert cluster.connect(new, copy) == (Outdated(third.id, "n3"),) * 2
 
 

@@ -100,6 +100,13 @@ class Undecided(Copy):
         return f"an earlier link of {self.name} still stands"
 
 
+class Overtaken(Undecided):
+    """The Hello lacks a mark that its sender may have made since, and told over another link. A later Hello decides it."""
+
+    def __str__(self) -> str:
+        return f"a mark of {self.name} has overtaken its Hello"
+
+
 def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
     """Returns whether the peers that have answered make a majority with this member, of all members or in its data centre."""
     local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}

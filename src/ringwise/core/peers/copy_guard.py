@@ -13,6 +13,7 @@ Invariants
 - A node gives up only before it has served with a link to a member, and only on the word of a peer that it accepts itself.
 - A node that is no member yet believes no mark. When it takes the first mark of a member, it judges that member's links again.
 - A node never gives up for `Forked`, because it cannot know which side is the copy.
+- A Hello that lacks a mark is always refused. But it accuses its sender only if it cannot be older than that mark.
 """
 
 from __future__ import annotations
@@ -21,7 +22,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
-from ringwise.core.cluster.lineage import RUN_BYTES, Copy, Duplicate, Forked, Mark, Outdated, Undecided, compare
+from ringwise.core.cluster.lineage import (
+    RUN_BYTES,
+    Copy,
+    Duplicate,
+    Forked,
+    Mark,
+    Outdated,
+    Overtaken,
+    Undecided,
+    compare,
+)
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link
@@ -37,6 +48,7 @@ SHOWN_MS = (
     60_000.0  # A second process or another copy of the cluster stays a condition for so long after its last Hello.
 )
 RIVALS_MAX = 16
+OVERTAKING_MS = 5_000.0  # A Hello may arrive so long after a later mark. Links that lack one are closed earlier.
 
 
 @dataclass(eq=False, slots=True)
@@ -53,7 +65,6 @@ class _Process:
     rivals: dict[bytes, int] = field(default_factory=dict)  # It has the first question after the Hello of each.
     answered: int = 0  # This is the number of the last question that it has answered.
     silent_ms: float = inf  # Its links are broken at this time, unless it answers.
-    was_refused: bool = False
 
     @property
     def is_linked(self) -> bool:
@@ -150,7 +161,7 @@ class CopyGuard:
                     self._relinking[hello.node] = self._peers.now.now_ms + DOUBT_MS
                 self._accept(hello, origin, link)
             else:
-                self._refuse(hello, origin, copy)
+                self._refuse(hello, copy)
         self._changed.notify()
         self._update_hold()
         return copy
@@ -230,10 +241,20 @@ class CopyGuard:
             self._question(process, origin.process)
             return Undecided(peer, hello.name)
         if member == peer:
-            return Outdated(peer, hello.name)
+            return (Overtaken if self._may_be_overtaken(peer, origin) else Outdated)(peer, hello.name)
         if origin.linked.get(me, self._id) != self._id:
             return (Duplicate if self._id in origin.duplicates else Undecided)(me, topology.name_of(me))
         return Outdated(me, topology.name_of(me)) if member == me else None
+
+    def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
+        """Returns whether the last mark of the peer has just arrived, and may be from the process of this Hello.
+
+        A machine that is put back with its memory keeps its process. But it can tell no more marks, so it is soon `Outdated`.
+        """
+        process, now = self._processes.get(peer), self._peers.now
+        if process is not None and process.id != origin.process:
+            return False
+        return now.now_ms - self._marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
 
     def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
         """The Hello has this node's own id. Of two such processes, the one at the recorded address stays."""
@@ -268,7 +289,7 @@ class CopyGuard:
                 self._break_links(process)  # Otherwise they would escape the judgement at the admission.
             process = self._processes[hello.node] = _Process(origin.process, origin)
         process.origin, process.epoch = origin, hello.epoch
-        process.address, process.was_refused = (hello.host, hello.peer_port), False
+        process.address = hello.host, hello.peer_port
         process.links = [each for each in process.links if each.connected()] + ([link] if link is not None else [])
         if self._is_member:
             self._adopt(hello.node, origin.lineage.known, origin.linked)
@@ -277,15 +298,13 @@ class CopyGuard:
             if shown.node == hello.node and is_mended and not isinstance(copy, Duplicate):
                 del self._shown[copy]
 
-    def _refuse(self, hello: Hello, origin: Origin, copy: Copy) -> None:
+    def _refuse(self, hello: Hello, copy: Copy) -> None:
         process = self._processes.get(hello.node)
         if process is not None and not process.is_linked:
             process.address = None
         if isinstance(copy, Undecided):
             return
-        if process is not None and process.id == origin.process and not process.was_refused:
-            process.was_refused = True  # A mark on another link may have overtaken this Hello.
-        elif copy.member != hello.node:  # This node serves, and a member has accepted a copy in its place.
+        if copy.member != hello.node:  # This node serves, and a member has accepted a copy in its place.
             self._shown[Forked(hello.node, hello.name)] = hello, self._peers.now.now_ms + SHOWN_MS
         else:
             self._shown[copy] = hello, inf if isinstance(copy, Outdated) else self._peers.now.now_ms + SHOWN_MS

@@ -61,6 +61,7 @@ class Marks:
         self._changed = Signal()
         self._saved = Lineage()
         self._known: dict[NodeId, Mark] = {}  # These may be newer than the saved ones.
+        self._heard_ms: dict[NodeId, float] = {}  # Each of them has arrived at this time, unless it is from the disk.
         self._members = set(topology.members)
         self._number = 0  # It counts the questions.
         self._witnesses: list[Link] = []  # These links stood when the run began.
@@ -138,18 +139,23 @@ class Marks:
             self._changed.notify()
         self._answer(link, message)
 
+    def heard_ms(self, member: NodeId) -> float:
+        """Returns when the last mark of a member has arrived, or minus infinity if that was before this node's start."""
+        return self._heard_ms.get(member, -inf)
+
     def adopt(self, known: dict[NodeId, Mark]) -> dict[NodeId, Mark]:
         """Takes the marks that a peer knows of the members of which this node has none, and returns these."""
         missing = self._members - self._known.keys() - {self._peers.me}
         adopted = {member: mark for member, mark in known.items() if member in missing and mark.counter}
-        self._known |= adopted
+        for member, mark in adopted.items():
+            self._note(member, mark)
         return adopted
 
     def apply_topology(self) -> set[NodeId]:
         """Forgets former members, and returns the new ones."""
         before, self._members = self._members, set(self._topology.members)
         for member in before - self._members:
-            for table in (self._known, self._stored, self._told, self._answered, self._save_took_ms):
+            for table in (self._known, self._heard_ms, self._stored, self._told, self._answered, self._save_took_ms):
                 table.pop(member, None)
         self._must_save |= not before
         return self._members - before
@@ -157,6 +163,7 @@ class Marks:
     def _note(self, member: NodeId, mark: Mark) -> None:
         if mark.counter > self._known.get(member, NO_MARK).counter:
             self._known[member] = mark
+            self._heard_ms[member] = self._peers.now.now_ms
 
     def _saved_counter(self, member: NodeId) -> int:
         return self._saved.known.get(member, NO_MARK).counter
