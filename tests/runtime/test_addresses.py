@@ -1,17 +1,30 @@
 """What a node tells its peers and its clients."""
 
 import asyncio
+import threading
 from pathlib import Path
 
 import pytest
 
-from ringwise.runtime import addresses
-from ringwise.runtime.addresses import check_addresses, member_of, own_host
+from ringwise.runtime import addresses, resolver
+from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
 from ringwise.runtime.settings import Settings, StartError
 
 
 def settings(**options):
     return Settings(Path("data"), **options)
+
+
+def own_host(settings):
+    return asyncio.run(addresses.own_host(settings, None))
+
+
+def set_routes(monkeypatch, routes):
+    async def sources(address, _family, _resolver):
+        return [routes[address[0]]] if address[0] in routes else []
+
+    monkeypatch.setattr(addresses.socket, "gethostname", lambda: "machine")
+    monkeypatch.setattr(addresses, "_sources", sources)
 
 
 @pytest.mark.parametrize(
@@ -26,8 +39,7 @@ def settings(**options):
     ],
 )
 def test_a_wildcard_is_never_told_to_others(monkeypatch, seeds, routes, host):
-    monkeypatch.setattr(addresses.socket, "gethostname", lambda: "machine")
-    monkeypatch.setattr(addresses, "_sources", lambda address, _: [routes[address[0]]] if address[0] in routes else [])
+    set_routes(monkeypatch, routes)
     assert own_host(settings(host="0.0.0.0", more_seeds=tuple((seed, 9379) for seed in seeds))) == host
 
 
@@ -54,7 +66,16 @@ def test_a_wildcard_cannot_be_advertised(option):
 
 def test_a_member_starts_although_the_names_of_its_seeds_are_gone(monkeypatch, tmp_path):
     monkeypatch.setattr(addresses, "ROUTE_PAUSE_S", 0)
-    monkeypatch.setattr(addresses, "_sources", lambda address, _: [] if address[0] == "gone" else ["192.168.0.5"])
+    monkeypatch.setattr(addresses, "MEMBER_WAIT_S", 0)
+    set_routes(monkeypatch, {"machine": "192.168.0.5"})
     (tmp_path / addresses.TOPOLOGY_FILE).touch()
     member = Settings(tmp_path, host="0.0.0.0", join=("gone", 9379))
-    assert asyncio.run(addresses.wait_for_own_host(member, asyncio.Event())) == "192.168.0.5"
+    assert asyncio.run(wait_for_own_host(member, asyncio.Event())) == "192.168.0.5"
+
+
+def test_a_stop_does_not_wait_for_the_lookup_of_a_seed(monkeypatch):
+    answered, stop = threading.Event(), asyncio.Event()
+    monkeypatch.setattr(resolver, "look_up", lambda _host: answered.wait() and [])
+    stop.set()
+    assert asyncio.run(wait_for_own_host(settings(host="0.0.0.0", join=("slow", 9379)), stop)) is None
+    answered.set()

@@ -24,6 +24,7 @@ from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.peers import Peers
+from ringwise.runtime.resolver import Resolver
 from ringwise.runtime.turn import Turn
 from ringwise.sim.nodes import build_node
 
@@ -56,7 +57,7 @@ def with_socket(scenario: Callable[[Handler, GossipSocket, int], Awaitable[None]
     async def run() -> None:
         loop, handler = asyncio.get_running_loop(), Handler()
         turn = Turn(loop, handler, handler, lambda: None, lambda _: None)
-        datagrams = GossipSocket(loop, handler, turn, lambda: handler.partition)
+        datagrams = GossipSocket(loop, handler, turn, Resolver(loop), lambda: handler.partition)
         (port,) = free_ports(1)
         await datagrams.listen((HOST, port))
         try:
@@ -171,7 +172,7 @@ async def start(member: Member, document: Document) -> Running:
 
     turn = Turn(loop, node, Handler(), lambda: datagrams.flush(), fail)
     peers = Peers(loop, node, turn, rng)
-    datagrams = GossipSocket(loop, node.liveness, turn, lambda: peers.partition)
+    datagrams = GossipSocket(loop, node.liveness, turn, peers.resolver, lambda: peers.partition)
     await peers.listen((HOST, member.peer_port))
     await datagrams.listen((HOST, member.peer_port))
     turn.enter()

@@ -5,21 +5,21 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from itertools import count
+from itertools import chain
 
 from ringwise.core.cluster.copies import datacenter_named
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.gossip.packets import HOST_BYTES_MAX
 from ringwise.runtime import log, systemd
+from ringwise.runtime.resolver import Resolver, family_of
 from ringwise.runtime.settings import Settings, StartError
-from ringwise.runtime.sockets import check_ports
+from ringwise.runtime.sockets import check_ports, listening_addresses, socket_address
 from ringwise.storage.identity import TOPOLOGY_FILE
 
 ROUTE_PAUSE_S = 0.5
-MEMBER_ATTEMPTS = 20  # after a boot, the network may take so long
+MEMBER_WAIT_S = 10.0  # after a boot, the network may take so long
 NO_ROUTE = "no seed has an address of the family of --host with a route yet, which would tell this node its own; see --advertise"
 
 
@@ -54,26 +54,38 @@ def is_wildcard(host: str) -> bool:
 
 
 async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | None:
-    """That of `own_host`, as soon as there is one. None if `stop` is set before.
+    """Returns that of `own_host`, as soon as there is one. Returns None if `stop` is set before."""
+    resolver = Resolver(asyncio.get_running_loop())
+    search = asyncio.create_task(_search_own_host(settings, resolver))
+    stopping = asyncio.create_task(stop.wait())
+    await asyncio.wait([search, stopping], return_when=asyncio.FIRST_COMPLETED)
+    stopping.cancel()
+    search.cancel()
+    resolver.close()
+    return search.result() if search.done() else None
+
+
+async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
+    """Tries `own_host` until it finds one.
 
     A member does not wait for long: its seeds may be gone for good, and only a running node can recover the cluster (T8).
     """
+    loop, is_told = asyncio.get_running_loop(), False
     is_member = (settings.data_dir / TOPOLOGY_FILE).exists()
-    for attempt in count():
-        if is_member and attempt == MEMBER_ATTEMPTS:
-            settings = replace(settings, join=None, more_seeds=())
-        host = await asyncio.to_thread(own_host, settings)
-        if host is not None or stop.is_set():
-            break
-        if not attempt:
+    deadline_s = loop.time() + MEMBER_WAIT_S
+    while (host := await own_host(settings, resolver)) is None:
+        if not is_told:
             log.warning("waiting", reason=NO_ROUTE)
             systemd.notify(f"waiting: {NO_ROUTE}")
+        is_told = True
         await asyncio.sleep(ROUTE_PAUSE_S)
+        if is_member and loop.time() >= deadline_s:
+            settings = replace(settings, join=None, more_seeds=())
     return host
 
 
-def own_host(settings: Settings) -> str | None:
-    """The host at which peers reach this node. It may ask the name service, and so block.
+async def own_host(settings: Settings, resolver: Resolver) -> str | None:
+    """Returns the host at which peers reach this node.
 
     Behind a wildcard, that is the address from which this machine reaches a seed, or else that of the machine's name. None if
     there are seeds, but no route to any yet.
@@ -82,15 +94,17 @@ def own_host(settings: Settings) -> str | None:
         return settings.advertise[0]
     if not is_wildcard(settings.host):
         return settings.host
-    family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
-    sources = [source for seed in settings.seeds for source in _sources(seed, family)]
+    family = family_of(settings.host)
+    of_seeds = await asyncio.gather(*(_sources(seed, family, resolver) for seed in settings.seeds))
+    sources = list(chain.from_iterable(of_seeds))
     if settings.seeds and not sources:
         return None
+    if outer := _outer(sources):
+        return outer[0]
     name = socket.gethostname()
-    named = list(_sources((name, settings.peer_port), family))
-    outer = [source for source in (*sources, *named) if not _is_loopback(source)]
+    named = await _sources((name, settings.peer_port), family, resolver)
     # Debian gives the machine's own name a loopback address, but other machines may know better.
-    return [*outer, *([name] if named else []), "::1" if family == socket.AF_INET6 else "127.0.0.1"][0]
+    return [*_outer(named), *([name] if named else []), "::1" if family == socket.AF_INET6 else "127.0.0.1"][0]
 
 
 def member_of(settings: Settings, node: NodeId, host: str) -> Member:
@@ -118,13 +132,23 @@ def member_of(settings: Settings, node: NodeId, host: str) -> Member:
     )
 
 
-def _sources(address: tuple[str, int], family: socket.AddressFamily) -> Iterator[str]:
+async def _sources(address: tuple[str, int], family: socket.AddressFamily, resolver: Resolver) -> list[str]:
     """The addresses from which this machine would send to that one. To connect a datagram socket sends nothing."""
-    with suppress(OSError, ValueError):  # the name is unknown
-        for *_, target in socket.getaddrinfo(*address, family, socket.SOCK_DGRAM):
-            with socket.socket(family, socket.SOCK_DGRAM) as sock, suppress(OSError):  # there is no route
-                sock.connect(target)
-                yield sock.getsockname()[0]
+    host, port = address
+    try:
+        targets = [each for each in await resolver.resolve(host) if family_of(each) == family]
+    except OSError:  # the name is unknown
+        return []
+    sources = []
+    for target in targets:
+        with socket.socket(family, socket.SOCK_DGRAM) as sock, suppress(OSError):  # there is no route
+            sock.connect(socket_address(target, port))
+            sources.append(sock.getsockname()[0])
+    return sources
+
+
+def _outer(addresses: list[str]) -> list[str]:
+    return [each for each in addresses if not _is_loopback(each)]
 
 
 def _is_loopback(address: str) -> bool:
@@ -136,7 +160,7 @@ def _check_protection(settings: Settings) -> None:
     if settings.password_file is not None or settings.insecure:
         return
     try:
-        addresses = {str(result[4][0]) for result in socket.getaddrinfo(settings.host, None)}
+        addresses = listening_addresses(settings.host)
     except (OSError, ValueError):
         return  # `check_ports` fails with the reason
     if not all(map(_is_loopback, addresses)):

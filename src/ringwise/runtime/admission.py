@@ -199,7 +199,11 @@ class Admission:
             return f"the cluster does not admit this node yet: {refused.reason}"
         if members := [each for each in seeds if each.hello is not None and each.hello.cluster] or callers:
             return f"the cluster of the member at {address_text(members[0].address)} has not admitted this node yet"
-        silent = [f"{address_text(seed.address)} ({seed.failure or 'no answer'})" for seed in seeds if not seed.found]
+        silent = [
+            f"{address_text(seed.address)} ({self._trouble_of(seed) or 'no answer'})"
+            for seed in seeds
+            if not seed.found
+        ]
         if silent:
             return f"no seed has admitted this node, and these do not answer: {', '.join(silent)}"
         if last_set_aside(self._settings.data_dir):
@@ -213,12 +217,16 @@ class Admission:
         """Raises StartError if this node is a member already, and --join names another cluster."""
         while not self._stop.is_set():
             others = [seed for seed in self._peers.seeds if seed.found != self._node.id]
-            if any(seed.found or (seed.failure and not seed.refusal) for seed in others):
+            if any(seed.found or (self._trouble_of(seed) and not seed.refusal) for seed in others):
                 return
             if all(seed.refusal for seed in others):
                 self._check_refusals()
                 return
             await asyncio.sleep(0.01)
+
+    def _trouble_of(self, seed: Dialer) -> str:
+        """Returns why a seed is not reached, or "" if that is not known yet."""
+        return "DNS has not answered yet" if self._peers.resolver.is_overdue(seed.address[0]) else seed.failure
 
     def _check_refusals(self) -> None:
         """Raises StartError if all other seeds belong to another cluster, for example."""

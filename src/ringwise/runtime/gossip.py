@@ -7,7 +7,6 @@ reports errors of earlier sends at odd times.
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,11 +15,11 @@ from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.packets import DATAGRAM_BYTES_MAX
 from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import OVERHEAD_BYTES, DatagramCipher
+from ringwise.runtime.resolver import Resolver, family_of
+from ringwise.runtime.sockets import listening_addresses, socket_address
 from ringwise.runtime.turn import Turn
 
 READS_MAX = 64  # in one event; the other datagrams wait in the socket's buffer, while requests are served
-LOOKUP_VALID_S = 5.0  # a member may come back under its name at another address, as a pod does
-HOSTS_MAX = 2_048  # twice the greatest number of members
 
 
 class GossipSocket:
@@ -31,6 +30,7 @@ class GossipSocket:
         loop: asyncio.AbstractEventLoop,
         handler: Liveness,
         turn: Turn,
+        resolver: Resolver,
         partition: Callable[[], str],
         cipher: DatagramCipher | None = None,
         port_offset: Callable[[bytes], int] = lambda _: 0,
@@ -43,20 +43,20 @@ class GossipSocket:
         self._loop = loop
         self._handler = handler
         self._turn = turn
+        self._resolver = resolver
         self._partition = partition
         self._cipher = cipher
         self._bytes_max = DATAGRAM_BYTES_MAX + (OVERHEAD_BYTES if cipher is not None else 0)
         self._socket: socket.socket | None = None
-        self._addresses: dict[str, tuple[str | None, float]] = {}  # by host: its address, and when that expires
-        self._lookups: set[asyncio.Task[None]] = set()
 
     async def listen(self, address: tuple[str, int]) -> None:
         """Opens the port; raises OSError."""
-        family, kind, protocol, _, resolved = (await self._loop.getaddrinfo(*address, type=socket.SOCK_DGRAM))[0]
-        self._socket = sock = socket.socket(family, kind, protocol)
+        host, port = address
+        first = listening_addresses(host)[0]
+        self._socket = sock = socket.socket(family_of(first), socket.SOCK_DGRAM)
         sock.setblocking(False)
         try:
-            sock.bind(resolved)
+            sock.bind(socket_address(first, port))
         except OSError:
             self.close()
             raise
@@ -67,8 +67,6 @@ class GossipSocket:
         if sock is not None:
             self._loop.remove_reader(sock.fileno())
             sock.close()
-        for lookup in self._lookups:
-            lookup.cancel()
 
     def flush(self) -> None:
         """Sends the datagrams that wait in the handler."""
@@ -81,7 +79,7 @@ class GossipSocket:
             return
         for datagram in datagrams:
             assert datagram.address is not None
-            address = self._resolve(datagram.address.host)
+            address = self._address_of(datagram.address.host, sock.family)
             if address is not None:
                 payload = datagram.payload
                 if self._cipher is not None:
@@ -116,34 +114,6 @@ class GossipSocket:
                     log.error("datagram_failed", error)
                 self.failed += 1
 
-    def _resolve(self, host: str) -> str | None:
-        """The address of a host, or None if it is not known yet. An expired address is used until the new one is there."""
-        if _is_address(host):
-            return host
-        address, expires_s = self._addresses.get(host, (None, 0.0))
-        if self._loop.time() >= expires_s:
-            self._remember(host, address, self._loop.time() + LOOKUP_VALID_S)
-            lookup = self._loop.create_task(self._look_up(host))
-            self._lookups.add(lookup)
-            lookup.add_done_callback(self._lookups.discard)
-        return address
-
-    async def _look_up(self, host: str) -> None:
-        if self._socket is None:
-            return
-        with suppress(OSError, ValueError):  # an unknown or impossible name; it is tried again after `LOOKUP_VALID_S`
-            results = await self._loop.getaddrinfo(host, None, family=self._socket.family, type=socket.SOCK_DGRAM)
-            self._remember(host, str(results[0][4][0]), self._loop.time() + LOOKUP_VALID_S)
-
-    def _remember(self, host: str, address: str | None, expires_s: float) -> None:
-        if len(self._addresses) >= HOSTS_MAX and host not in self._addresses:
-            self._addresses.clear()
-        self._addresses[host] = (address, expires_s)
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+    def _address_of(self, host: str, family: socket.AddressFamily) -> str | None:
+        """Returns the last address of a host, or None if none of this family is known yet."""
+        return next((each for each in self._resolver.known(host) if family_of(each) == family), None)

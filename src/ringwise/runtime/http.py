@@ -233,7 +233,7 @@ class HttpServer:
 
     async def listen(self, host: str, port: int, *, shared: bool = False) -> None:
         """Opens a port; raises OSError. A `shared` port may be open in other processes, too."""
-        for listener in await open_listeners(self.loop, host, port, shared=shared):
+        for listener in open_listeners(host, port, shared=shared):
             self._listeners.append(listener)
             self._resume_accepting(listener)
 

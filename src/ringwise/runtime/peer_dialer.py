@@ -1,7 +1,7 @@
 """Keeps a link to one address.
 
 When a link ends or fails, the address is dialled again after a pause. The pause grows, and is random, so that many nodes do not
-dial at one moment.
+dial at one moment. The lookup of a name (resolver.py) does not count against the time for a connection.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import errno
 import random
+import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
 from ringwise.core.peers.messages import Hello, NodeId
 from ringwise.runtime import log
 from ringwise.runtime.peer_link import Address, PeerLink
+from ringwise.runtime.resolver import Resolver
 from ringwise.runtime.sockets import address_text, connect_unix_socket, unix_socket_name
 
 if TYPE_CHECKING:
@@ -31,6 +33,7 @@ class DialerOwner(Protocol):
 
     loop: asyncio.AbstractEventLoop
     node: Node
+    resolver: Resolver
     partition: str
 
     @property
@@ -133,9 +136,10 @@ class Dialer:
     async def _keep_link(self, address: Address) -> None:
         """Dials, and waits until the link ends."""
         try:
+            way = await self._find_way(address)
             async with asyncio.timeout(DIAL_TIMEOUT_S * self._peers.node.now.slowness):  # B3
                 try:
-                    self._link = await self._connect(address)
+                    self._link = await self._connect(way)
                 finally:
                     self._end_unreturned()
             self.is_port_closed = False
@@ -150,20 +154,36 @@ class Dialer:
             if self.is_port_closed and self.expected is not None and address == self.address:
                 self._peers.note_stopped(self.expected)
             self.fail(error.strerror or "no answer")
-        except ValueError as error:  # gossip has brought an impossible host
+        except ValueError as error:  # gossip has brought an impossible address
             self.fail(str(error))
 
-    async def _connect(self, address: Address) -> PeerLink:
+    async def _find_way(self, address: Address) -> socket.socket | list[Address]:
+        """Returns a connected Unix socket, or else the addresses to try. Raises OSError."""
         if self._peers.partition:
             raise ConnectionError(errno.ENETUNREACH, "cut off by 'ringwise dev partition'")
-        loop, name = self._peers.loop, unix_socket_name(*address, self._peers.node.member.host)
+        host, port = address
+        name = unix_socket_name(host, port, self._peers.node.member.host)
         sock = connect_unix_socket(name) if name is not None else None
-        if sock is None:
-            return (await loop.create_connection(self._make_link, *address))[1]
+        return sock or [(each, port) for each in await self._peers.resolver.resolve(host)]
+
+    async def _connect(self, way: socket.socket | list[Address]) -> PeerLink:
+        return await (self._connect_tcp(way) if isinstance(way, list) else self._connect_unix(way))
+
+    async def _connect_tcp(self, addresses: list[Address]) -> PeerLink:
+        """Tries the addresses in turn. Raises ConnectionRefusedError only if all of them have refused."""
+        errors: list[OSError] = []
+        for address in addresses:
+            try:
+                return (await self._peers.loop.create_connection(self._make_link, *address))[1]
+            except OSError as error:
+                errors.append(error)
+        raise next((each for each in errors if not isinstance(each, ConnectionRefusedError)), errors[0])
+
+    async def _connect_unix(self, sock: socket.socket) -> PeerLink:
         # If the connection ends at once, uvloop closes the file but leaves the socket object open. The object would later
         # close the same file number again, which may belong to a client by then. So it is detached.
         try:
-            transport, link = await loop.create_unix_connection(self._make_link, sock=sock)
+            transport, link = await self._peers.loop.create_unix_connection(self._make_link, sock=sock)
         except BaseException:
             sock.detach()
             raise

@@ -39,7 +39,8 @@ from ringwise.runtime.peer_link import (
     Address,
     PeerLink,
 )
-from ringwise.runtime.sockets import address_text, unix_socket_name
+from ringwise.runtime.resolver import Resolver
+from ringwise.runtime.sockets import address_text, listening_addresses, unix_socket_name
 from ringwise.runtime.turn import Turn
 
 if TYPE_CHECKING:
@@ -67,6 +68,9 @@ __all__ = [
 STRANGER_SHOWN_S = 600  # how long the last stranger that was refused stays a condition
 CALLER_S = 10.0  # for so long after its last Hello, a member that has dialled this empty node is remembered
 CALLERS_MAX = 3
+FIRST_LOOKUPS_S = (
+    12.0  # A start waits so long for the members' names. The C library gives each of two dead resolvers 5 s.
+)
 NOT_INTRODUCED = "this directory is at a new address, and no seed of --join has a link to the member that runs there"
 
 # What a partition cuts off: all frames of this node, those that it receives, or those that it sends.
@@ -94,6 +98,7 @@ class Peers:
         self.turn = turn
         self.authenticator = authenticator
         self.cipher = cipher
+        self.resolver = Resolver(loop)
         self.introduction = Introduction(node.member, node.topology)
         self.links: set[PeerLink] = set()
         self.partition = ""  # one of DIRECTIONS while `ringwise dev partition` cuts off this node
@@ -112,12 +117,15 @@ class Peers:
         self._servers: list[asyncio.AbstractServer] = []
         self._closed = False
         self._is_dialing = True  # the first attempts to reach the members have not ended
-        self._dialing_timer: asyncio.TimerHandle | None = None
+        self._dialing_limit: asyncio.Task[None] | None = None
         node.set_dialing(True)
 
     async def listen(self, address: Address, shares_machine: bool = False) -> None:
         """Opens the peer port; raises OSError. `shares_machine`: this is one of several `--processes`."""
-        self._servers.append(await self.loop.create_server(self.make_link, *address, backlog=128))
+        host, port = address
+        self._servers.append(
+            await self.loop.create_server(self.make_link, listening_addresses(host), port, backlog=128)
+        )
         name, member = unix_socket_name(*address), self.node.member
         if name is None and shares_machine:
             name = unix_socket_name(member.host, member.peer_port, member.host)
@@ -262,9 +270,8 @@ class Peers:
         for node, address in sorted(addresses.items()):
             if node not in self._dialers:
                 self._dialers[node] = Dialer(self, address, node, self._rng)
-        if self._dialing_timer is None:
-            # A member that is slow to say Hello may know that this directory is a copy (T9).
-            self._dialing_timer = self.loop.call_later(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S, self._end_dialing)
+        if self._dialing_limit is None:
+            self._dialing_limit = self.loop.create_task(self._limit_dialing([host for host, _ in addresses.values()]))
             self.check_tried()
 
     def note_stopped(self, peer: NodeId) -> None:
@@ -272,9 +279,15 @@ class Peers:
         self.turn.enter()
         self.node.note_stopped(peer)
 
+    async def _limit_dialing(self, hosts: list[str]) -> None:
+        """Ends the first attempts when they have had their time. A slow member may know that this directory is a copy (T9)."""
+        await self.resolver.wait_for_first(hosts, FIRST_LOOKUPS_S)
+        await asyncio.sleep(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S)
+        self._end_dialing()
+
     def check_tried(self) -> None:
         """After a start, operations wait until the node has tried to reach each member (R2)."""
-        has_begun = self._is_dialing and self._dialing_timer is not None
+        has_begun = self._is_dialing and self._dialing_limit is not None
         if has_begun and all(each.failure or each.peer() for each in self._dialers.values()):
             self._end_dialing()
 
@@ -360,7 +373,7 @@ class Peers:
         """Closes the port and all links. The node learns of each link that goes down."""
         self._closed = True
         self.stop_listening()
-        for timer in (self._silence_timer, self._stranger_timer, self._dialing_timer):
+        for timer in (self._silence_timer, self._stranger_timer, self._dialing_limit):
             if timer is not None:
                 timer.cancel()
         dialers = [*self._dialers.values(), *self._open_dialers(), *self._scouts]
@@ -368,6 +381,7 @@ class Peers:
         for dialer in dialers:
             dialer.stop()
         await asyncio.gather(*(dialer.stopped() for dialer in dialers))
+        self.resolver.close()
         self._abort_links()
 
     def _open_dialers(self) -> list[Dialer]:

@@ -275,7 +275,9 @@ class Process:
         authenticator = credentials.authenticator
         cipher = DatagramCipher(identity.node) if authenticator is not None else None
         self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset)
-        self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
+        self._gossip = GossipSocket(
+            loop, node.liveness, turn, peers.resolver, lambda: peers.partition, cipher, self._port_offset
+        )
         self._admission = Admission(node, peers, turn, settings, stop)
         self.check_versions = self._admission.check_versions
         self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, flushed, one_thread())

@@ -8,19 +8,20 @@ different network name spaces do not find each other there, and use TCP.
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import select
 import socket
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
+from functools import cache
 from math import inf
 from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_hexdigest
 
 from ringwise.runtime import log
+from ringwise.runtime.resolver import family_of, look_up
 from ringwise.runtime.settings import StartError
 
 BACKLOG = 1024
@@ -28,21 +29,32 @@ ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the
 ACCEPT_PAUSE_S = 0.1  # after `accept` has failed for want of files; to repeat it at once would use all processor time
 
 
-async def open_listeners(loop: asyncio.AbstractEventLoop, host: str, port: int, *, shared: bool) -> list[socket.socket]:
+@cache
+def listening_addresses(host: str) -> list[str]:
+    """Returns the addresses of `--host`, or raises as `look_up` does. Only the first call blocks, before the node serves."""
+    return look_up(host)
+
+
+def socket_address(address: str, port: int) -> tuple[Any, ...]:
+    """Returns what a socket needs for a numeric address, which may name a scope."""
+    return socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0][4]
+
+
+def open_listeners(host: str, port: int, *, shared: bool) -> list[socket.socket]:
     """Returns a listening socket for each address of the host; raises OSError. A `shared` port may be open in other processes,
     too: the system gives each connection to one of them."""
-    addresses = await loop.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     listeners = []
     with ExitStack() as on_failure:
-        for family, socket_type, _, _, address in dict.fromkeys(addresses):
-            listeners.append(listener := on_failure.enter_context(socket.socket(family, socket_type)))
+        for address in listening_addresses(host):
+            family = family_of(address)
+            listeners.append(listener := on_failure.enter_context(socket.socket(family, socket.SOCK_STREAM)))
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if shared:
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             if family == socket.AF_INET6:
                 listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             listener.setblocking(False)
-            listener.bind(address)
+            listener.bind(socket_address(address, port))
             listener.listen(BACKLOG)
         on_failure.pop_all()
     return listeners
@@ -149,15 +161,15 @@ def connect_unix_socket(name: str) -> socket.socket | None:
 def check_ports(host: str, ports: Iterable[tuple[str, int, socket.SocketKind]]) -> None:
     """Raises StartError if one of the ports, each with its option and kind, is in use."""
     try:
-        family = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][0]
+        address = listening_addresses(host)[0]
     except (OSError, ValueError) as error:
         raise StartError(f"cannot listen on --host {host}: {getattr(error, 'strerror', error)}") from error
     for option, port, kind in ports:
-        with socket.socket(family, kind) as sock:
+        with socket.socket(family_of(address), kind) as sock:
             try:
                 if kind == socket.SOCK_STREAM:
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock.bind((host, port))
+                sock.bind(socket_address(address, port))
                 if kind == socket.SOCK_STREAM:
                     sock.listen(1)
             except OSError as error:
