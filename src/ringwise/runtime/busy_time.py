@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import time
-from operator import sub
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,7 +34,7 @@ class BusyTime:
         wait for a processor in the same proportion as the event loop.
         """
         before, self._last = self._last, self._read()
-        process_ms, loop_ms, queued_ms = map(sub, self._last, before)
+        process_ms, loop_ms, queued_ms = (now - then for now, then in zip(self._last, before, strict=True))
         others_ms = process_ms - loop_ms
         return process_ms + queued_ms + others_ms * queued_ms / max(loop_ms, RUN_MS_MIN)
 
