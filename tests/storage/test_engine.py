@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -15,6 +17,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import Engine
+from ringwise.storage.engines import lsm
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.engines.lsm import _META_KEY, LsmEngine, _meta
 from ringwise.storage.errors import EngineDamaged, FlushFailed, ForeignDirectory, ReadFailed, UnknownFormat
@@ -24,16 +27,18 @@ Open = Callable[[], Engine]
 END = SLOTS << POSITION_BITS
 
 
-@pytest.fixture(params=["lsm", "btree", "both", "model"])
+@pytest.fixture(params=["lsm", "btree", "both", "both, with slow syncs", "model"])
 def reopen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Open]:
     """Closes the engine, and opens it again on the same disk."""
     opened: list[Engine] = []
     medium = Medium()
 
     def is_btree_row(rkey: bytes) -> bool:
-        return bool(request.param == "btree" or (request.param == "both" and sum(rkey[:6]) % 3))
+        return bool(request.param == "btree" or (request.param.startswith("both") and sum(rkey[:6]) % 3))
 
     monkeypatch.setattr("ringwise.storage.engines.engines.is_btree_row", is_btree_row)
+    if request.param.endswith("slow syncs"):
+        monkeypatch.setattr(LsmEngine, "flush", lambda engine: lsm.BatchWriter(engine))
 
     def open_() -> Engine:
         if opened:
@@ -339,6 +344,45 @@ def test_the_space_of_removed_rows_comes_back_in_parts(tmp_path: Path) -> None:
     assert size_of(tmp_path) < before // 10
     assert {key for key, _ in engine.scan(b"", b"\xff", 9_999)} == set(list(records)[2_900:])
     engine.close()
+
+
+def test_no_call_waits_for_compactions_that_are_far_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """By default, RocksDB stalls from 20 files in level 0 on, and rocksdict holds the interpreter lock meanwhile."""
+    monkeypatch.setattr("ringwise.storage.engines.lsm._COMPACTION_BYTES_PER_S", 300_000)
+    noise, void = random.Random(1), BucketIncarnation(0, 0)
+    records = {storage_key(*row(n)): noise.randbytes(20_000) for n in range(200)}
+    with closing(LsmEngine(tmp_path / "engine")) as engine:
+        flush(engine, {}, 1)
+        flush(engine, records, 1)
+        for position in range(2, 42):
+            flush(engine, {storage_key(position, void.row_key(b"k")): b"void"}, position)
+        assert engine.drop([(void.prefix, BUCKET.prefix)], 0, SLOTS) == 40
+        engine.snapshot(tmp_path / "snapshot")
+        assert engine._db.property_int_value("rocksdb.num-files-at-level0") > 20, "the compaction has ended"
+    with closing(LsmEngine(tmp_path / "snapshot", read_only=True)) as snapshot:
+        assert (snapshot.scan(b"", b"\xff", 999), snapshot.position) == (sorted(records.items()), 41)
+        assert len(list(tmp_path.glob("snapshot/*.sst"))) == len(snapshot._db.live_files())
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+def test_a_snapshot_is_whole_although_a_compaction_ends_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
+) -> None:
+    link, records = os.link, {storage_key(*row(n)): b"%d" % n for n in range(30)}
+
+    def link_and_compact(source: Path, target: Path) -> None:
+        engine.reclaim()
+        if not has_links:
+            raise OSError(errno.EXDEV, "no links")
+        link(source, target)
+
+    with closing(LsmEngine(tmp_path / "engine")) as engine:
+        for part in range(3):
+            flush(engine, dict(list(records.items())[part::3]), part + 1)
+        monkeypatch.setattr(os, "link", link_and_compact)
+        engine.snapshot(tmp_path / "snapshot")
+    with closing(LsmEngine(tmp_path / "snapshot", read_only=True)) as snapshot:
+        assert (snapshot.scan(b"", b"\xff", 999), snapshot.position) == (sorted(records.items()), 3)
 
 
 def test_a_walk_does_not_fill_the_block_cache(tmp_path: Path) -> None:

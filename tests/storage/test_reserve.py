@@ -1,9 +1,12 @@
 """What a store needs of its disk, and how it makes room there (S12)."""
 
 import random
+import re
+import shutil
 from contextlib import closing
 
 import pytest
+from tests.storage.flushing import flush
 from tests.storage.machine import Machine
 
 from ringwise.core.cluster.ring import SLOTS
@@ -12,6 +15,7 @@ from ringwise.sim.engine import ModelEngine
 from ringwise.storage.engines import btree
 from ringwise.storage.engines.btree import BtreeEngine
 from ringwise.storage.engines.engines import Engines
+from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.reclaim import LOW_LOOK_MS
 from ringwise.storage.store import StoreConfig
 
@@ -67,6 +71,25 @@ def test_a_full_disk_is_compacted_after_few_removals_if_the_result_fits(machine,
     assert len(passes) == 2
 
 
+def test_rewrites_on_a_full_disk_wait_for_the_next_compaction(machine):
+    store, space = machine.store, Space(7 * MEGABYTE, 8 * MEGABYTE, 0)
+
+    def is_paced(refuses_growth=True, compaction_bytes=0):
+        store.pace_rewrites(space, compaction_bytes, refuses_growth)
+        return store.overloaded
+
+    assert not is_paced(refuses_growth=False)
+    assert not is_paced(), "these values were written before the refusal"
+    for number in range(100, 130):
+        machine.write(number, bytes(100_000))
+    assert is_paced()
+    assert not is_paced(compaction_bytes=8 * MEGABYTE), "no compaction would come"
+    make_room(machine, -1, level=FULL)
+    assert is_paced(), "they are only flushed"
+    make_room(machine, -1, level=FULL)
+    assert not is_paced()
+
+
 def test_the_reserve_follows_the_files_and_not_the_limit_of_the_memtable(tmp_path):
     with closing(Engines(tmp_path, memtable_bytes=512 * MEGABYTE)) as engine:
         assert engine.reserve_bytes == 0
@@ -77,12 +100,80 @@ def test_the_reserve_follows_the_files_and_not_the_limit_of_the_memtable(tmp_pat
         assert engine.scratch_bytes() < MEGABYTE and 3 * MEGABYTE < engine.reserve_bytes < 4 * MEGABYTE
 
 
+def test_files_that_a_snapshot_shares_count_until_they_are_rewritten(tmp_path):
+    with closing(Engines(tmp_path / "data")) as engine:
+        for position in 1, 2:
+            flush(engine, scattered(random.Random(position), 10), position)
+        assert engine.linked_bytes() == 0
+        engine.begin_snapshot(tmp_path / "snapshot")()
+        assert engine.linked_bytes() == engine.table_bytes
+        engine.reclaim()
+        assert engine.linked_bytes() == 0
+
+
+def scattered(rng, count):
+    """Returns so many records of 10 KB, in all slots."""
+    return {rng.randrange(SLOTS).to_bytes(2) + bytes(6) + rng.randbytes(8): rng.randbytes(10_000) for _ in range(count)}
+
+
+def compaction_outputs(directory):
+    """Returns the bytes that each compaction has written since the engine was opened, by RocksDB's own log."""
+    return [int(size) for size in re.findall(r'"total_output_size": (\d+)', (directory / "engine/LOG").read_text())]
+
+
+def test_compactions_stay_within_their_room(tmp_path):
+    """A flush that follows a full compaction overlaps everything, and nothing lies between it and the last level."""
+    rng, room_bytes, records = random.Random(0), 2 * MEGABYTE, {}
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
+        for position in range(1, 15):
+            records |= (written := scattered(rng, 25))
+            flush(engine, written, position)
+            if position % 2 == 0:
+                engine.reclaim()
+        assert engine.reserve_bytes == room_bytes < engine.table_bytes
+        assert engine.get_many(list(records)) == list(records.values())
+    assert room_bytes / 10 < max(compaction_outputs(tmp_path)) <= room_bytes / 2
+
+
+def test_a_start_divides_a_file_that_overlaps_more_than_the_disk_could_rewrite(tmp_path, monkeypatch):
+    """Earlier releases let a flush land directly on the last level."""
+    rng, room_bytes, usage = random.Random(0), 2 * MEGABYTE, shutil.disk_usage(tmp_path)
+    records = scattered(rng, 300)
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine, monkeypatch.context() as patch:
+        patch.setattr(LsmEngine, "_keep_in_level_0", lambda *_: None)
+        flush(engine, records, 1)
+        flush(engine, {min(records): b"again"}, 2)
+        engine.reclaim()
+        flush(engine, written := scattered(rng, 20), 3)
+        records |= {min(records): b"again"} | written
+        assert engine.reserve_bytes == engine.table_bytes
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=room_bytes))
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
+        assert engine.reserve_bytes == room_bytes
+        assert engine.scan(b"", b"\xff", 999) == sorted(records.items())
+    assert max(compaction_outputs(tmp_path)) <= room_bytes / 2
+
+
+def test_large_files_from_before_raise_the_reserve_until_there_is_room_to_divide_them(tmp_path, monkeypatch):
+    rng, room_bytes, usage = random.Random(0), MEGABYTE, shutil.disk_usage(tmp_path)
+    with closing(Engines(tmp_path)) as engine:
+        for position in range(1, 4):
+            flush(engine, scattered(rng, 100), position)
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=MEGABYTE))
+        engine = Engines(tmp_path, room_bytes=room_bytes)
+    with closing(engine):
+        flush_bytes = engine.table_bytes // 3
+        assert engine.reserve_bytes >= 2 * flush_bytes and not compaction_outputs(tmp_path)
+        engine.reclaim()
+        assert engine.reserve_bytes == room_bytes
+
+
 @pytest.mark.parametrize("limit", [btree.RESERVE_BYTES_MAX, MEGABYTE], ids=["a small file", "a large file"])
 @pytest.mark.parametrize("value_bytes", [200, 10_000])
 def test_removals_lower_the_reserve_of_a_btree_until_their_room_is_used_again(
     tmp_path, monkeypatch, value_bytes, limit
 ):
-    monkeypatch.setattr(btree, "RESERVE_BYTES_MAX", limit)
     rng, count = random.Random(value_bytes), 1_200_000 // value_bytes
     monkeypatch.setattr(btree, "TRANSACTION_ROWS", count // 20)
 
@@ -93,12 +184,12 @@ def test_removals_lower_the_reserve_of_a_btree_until_their_room_is_used_again(
     with closing(BtreeEngine(tmp_path)) as engine:
         for part in range(3):
             write(engine, sorted(keys[part:count:3]), value_bytes)
-        reserve, file_bytes = engine.reserve_bytes, engine.file_bytes
+        reserve, file_bytes = engine.reserve_bytes(limit), engine.file_bytes
         write(engine, sorted(keys[: count // 2]), 0)
     with closing(BtreeEngine(tmp_path)) as engine:
-        assert engine.reserve_bytes < 0.6 * reserve
+        assert engine.reserve_bytes(limit) < 0.6 * reserve
         write(engine, sorted(keys[count:]), value_bytes)
-        assert engine.reserve_bytes > 0.7 * reserve and engine.file_bytes < 1.25 * file_bytes
+        assert engine.reserve_bytes(limit) > 0.7 * reserve and engine.file_bytes < 1.25 * file_bytes
 
 
 def test_changes_all_over_a_small_btree_do_not_copy_it(tmp_path):

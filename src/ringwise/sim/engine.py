@@ -243,6 +243,9 @@ class ModelWriter:
             self._last = key
             self._records.append((key, record))
 
+    def replacement(self) -> None:
+        return None
+
     def finish(self, position: int, stamp: int) -> None:
         if self._engine.fail_flushes:
             raise FlushFailed("no space left on device")

@@ -3,7 +3,7 @@
 Only a flush of the memtable writes to it.
 
 The engine has no log of its own (S2). A flush gives it sorted records, and the position up to which they include everything
-in the commit log. Records and position become visible and durable in one step, or not at all. `Engines` (RocksDB and LMDB) and
+in the commit log. Records and position become durable in one step, or not at all. `Engines` (RocksDB and LMDB) and
 the simulator's `ModelEngine` implement this interface, and pass the same tests.
 """
 
@@ -37,8 +37,17 @@ class FlushWriter(Protocol):
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
         """(storage key, record) in ascending order over all calls. The record b"" removes the key."""
 
+    def replacement(self) -> FlushWriter | None:
+        """Returns another writer if `finish` would hold up the event loop, as the disk is now. Raises FlushFailed.
+
+        A worker calls it before `finish`. The caller then aborts this writer, and adds all records to the other one.
+        """
+
     def finish(self, position: int, stamp: int) -> None:
-        """Make all records durable and visible in one step, with the log position and the greatest stamp so far."""
+        """Makes all records durable in one step, with the log position and the greatest stamp so far.
+
+        Reads may see them before it returns, and also after it has failed.
+        """
 
     def abort(self) -> None:
         """Remove everything that was written."""

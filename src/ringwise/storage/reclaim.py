@@ -91,6 +91,11 @@ class SpaceReclaimer:
             self._began_ms = self._clock_ms()
 
     @property
+    def table_bytes_after(self) -> int:
+        """Returns the size of the engine's files at the end of the last pass, and 0 before the first one."""
+        return self._table_bytes_after
+
+    @property
     def is_running(self) -> bool:
         return self._next_slot < ALL_SLOTS
 

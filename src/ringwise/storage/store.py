@@ -47,7 +47,7 @@ from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.pages.losses import LostCollections
 from ringwise.storage.pages.reader import Fork
 from ringwise.storage.pages.scrub import PageScrub
-from ringwise.storage.reclaim import SpaceReclaimer
+from ringwise.storage.reclaim import DISK_BYTES_MIN, SpaceReclaimer
 from ringwise.storage.summaries import rows
 from ringwise.storage.summaries.catch_up import ReplayedRows
 from ringwise.storage.summaries.expired import MARK_BYTES
@@ -79,6 +79,9 @@ ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the
 BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pages that may be half empty.
 UNFLUSHED_ROOM_SHARE = 1 / 4  # The log and the memtable are flushed when one of them is this share of the disk's room.
 UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its reserve, or each write would be flushed.
+REWRITES_RESERVE_SHARE = (
+    1 / 6
+)  # On a full disk, the files may grow by this share of the reserve between two compactions.
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
 NO_POSITION = 1 << 64  # No log gets so far.
 
@@ -136,6 +139,8 @@ class Store(Records, StoreLog):
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._has_flushed_pages = False  # in the last flush
         self._has_piled_pages = False  # behind a flush that fails or hangs
+        self._is_paced = False  # Writes wait for a compaction of the full disk.
+        self._stored_at_refusal = engine.table_bytes
         self._flush_retry_ms = 0.0
         self._background_position = 0  # of the log, from which on `background` should run soon
         self._watched_position = NO_POSITION
@@ -393,6 +398,20 @@ class Store(Records, StoreLog):
             self.end_segment()
             self._flush_due = True
 
+    def pace_rewrites(self, space: Space, compaction_bytes: int, refuses_growth: bool) -> None:
+        """Makes the store `overloaded` until the next pass of `make_room` has ended, if rewritten values use up the reserve.
+
+        A cluster that refuses growth still takes commands such as EXPIRE, which store a value again (S12).
+        """
+        stored_bytes = self._engine.table_bytes + self.flush_bytes
+        if not refuses_growth:
+            self._stored_at_refusal = stored_bytes
+        grown = stored_bytes - max(self._stored_at_refusal, self._reclaimer.table_bytes_after)
+        # Less the part that `make_room` leaves unflushed, this limit is still enough to begin a pass.
+        grown_max = max(2 * DISK_BYTES_MIN, REWRITES_RESERVE_SHARE * space.reserve_bytes)
+        will_compact = self._reclaimer.is_running or space.free_bytes >= compaction_bytes
+        self._is_paced = will_compact and grown > grown_max
+
     @property
     def has_large_records(self) -> bool:
         """Whether those of the memtable are large on average. Any thread may ask."""
@@ -419,8 +438,8 @@ class Store(Records, StoreLog):
 
     @property
     def overloaded(self) -> bool:
-        """Flushes are so late that writes must be refused."""
-        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages
+        """Flushes are so late that writes must be refused, or else the compactions of a full disk."""
+        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages or self._is_paced
 
     @property
     def is_full(self) -> bool:
@@ -660,7 +679,7 @@ class Store(Records, StoreLog):
         """Changed pages count only if their flush is stuck: a collection that is kept whole may have that many for ever."""
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
-        if not self.overloaded:
+        if not self.overloaded or self._is_paced:
             if self._overloaded_ms is not None:
                 self._overloaded_ms = None
                 self.conditions.clear("memtable_full")

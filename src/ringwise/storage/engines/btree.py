@@ -52,6 +52,8 @@ SCATTERED_ROWS, TRANSACTION_SLOTS = 128, SLOTS // 8
 TINY_FILE_BYTES = 512 * 1024  # To copy such a file costs less than further commits.
 NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
 SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
+# Even deletions grow the file by up to three transactions, because LMDB reuses a page only two commits after it was freed.
+RESERVE_BYTES_MIN = 4 * TRANSACTION_ROWS * 4096
 RESERVE_BYTES_MAX = 1024 * 1024 * 1024
 PEAK_SLACK = 1.125  # Pages split now and then, even while the tree has fewer entries than it once had.
 MAP_BYTES = 1 << 40
@@ -163,17 +165,24 @@ class BtreeEngine:
         """Size of the file, with its free pages, which later writes use."""
         return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
 
-    @property
-    def reserve_bytes(self) -> int:
-        """Returns the free space to keep for it: that of a copy, up to a limit, from which the room in the file is taken off.
+    def reserve_bytes(self, limit_bytes: int) -> int:
+        """Returns the free space to keep for it: that of a copy, up to the limit, from which the room in the file is taken off.
 
-        Deletions do not shrink the file, so they make room by lowering this number. They free whole pages, or leave gaps in
-        the leaves, which new keys fill. The gaps are estimated from the entries that the leaves have held before.
+        Deletions do not shrink the file, so they make room by lowering this number.
+        """
+        unused_bytes = self.unused_bytes
+        return max(0, min(self.file_bytes - unused_bytes, limit_bytes - unused_bytes))
+
+    @property
+    def unused_bytes(self) -> int:
+        """Returns the room in the file: free pages, and the gaps that deletions have left in the leaves.
+
+        The gaps are estimated from the entries that the leaves have held before.
         """
         pages, (peak_leaves, peak_entries) = self._db.stat(), self._peak
         leaves = min(pages["leaf_pages"], peak_leaves * pages["entries"] // max(1, peak_entries))
         used_bytes: int = (pages["branch_pages"] + leaves + pages["overflow_pages"]) * pages["psize"]
-        return max(0, min(used_bytes, RESERVE_BYTES_MAX - (self.file_bytes - used_bytes)))
+        return self.file_bytes - used_bytes
 
     def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
         """Makes the records durable, in many transactions. b"" removes a key. Raises FlushFailed.

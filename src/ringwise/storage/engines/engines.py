@@ -24,8 +24,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, is_btree_row
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
-from ringwise.storage.engines.btree import DATA_FILE, BtreeEngine
-from ringwise.storage.engines.lsm import LsmEngine, LsmWriter
+from ringwise.storage.engines.btree import DATA_FILE, RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, BtreeEngine
+from ringwise.storage.engines.lsm import BatchWriter, LsmEngine, LsmWriter
 from ringwise.storage.errors import EngineDamaged, FlushFailed
 from ringwise.storage.log.entries import header, read_entries
 from ringwise.storage.pages.reader import PageReader
@@ -35,6 +35,7 @@ from ringwise.storage.walks.walk import Rows, cut
 LSM_DIRECTORY = "engine"
 BTREE_DIRECTORY = "btree"
 _JOURNAL = "journal-"  # the position of its flush follows
+_BTREE_ROOM_PARTS = 4  # The B-tree keeps at least one of so many parts of the room, or its deletions could make none.
 
 _BUCKET = slice(2, 2 + BUCKET_BYTES)  # of a storage key
 _decode_run = msgspec.msgpack.Decoder(Pairs).decode
@@ -50,9 +51,14 @@ class Engines:
         open_files_max: int = 1024,
         read_only: bool = False,
         memtable_bytes: int = 256 * 1024 * 1024,
+        room_bytes: int | None = None,
     ) -> None:
-        """The limits are RocksDB's: LMDB has one file, and the system's page cache. Raises StorageError."""
-        self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes)
+        """Opens the engines, which give space back within `room_bytes` of free space. Raises StorageError.
+
+        The other limits are RocksDB's: LMDB has one file, and the system's page cache.
+        """
+        self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes, room_bytes)
+        self._room_bytes = room_bytes
         self.damage = self.lsm.damage
         self.btree: BtreeEngine | None = None
         self.pages = PageReader(self)
@@ -79,8 +85,19 @@ class Engines:
 
     @property
     def reserve_bytes(self) -> int:
-        """Returns the free space that the engines need to give space back (S12). Any thread may ask."""
-        return sum(engine.reserve_bytes for engine in self._all)
+        """Returns the free space that the engines need to give space back (S12). Call it in a worker."""
+        of_lsm = self.lsm.reserve_bytes
+        if self.btree is None:
+            return of_lsm
+        limit = RESERVE_BYTES_MAX
+        if self._room_bytes is not None:
+            limit = min(limit, max(self._room_bytes - of_lsm, self._room_bytes // _BTREE_ROOM_PARTS, RESERVE_BYTES_MIN))
+        return of_lsm + self.btree.reserve_bytes(limit)
+
+    @property
+    def unused_bytes(self) -> int:
+        """Returns the room inside of the files, which later writes use."""
+        return self.btree.unused_bytes if self.btree else 0
 
     def scratch_bytes(self) -> int:
         """Returns the size of the files that running flushes and compactions have made. Call it in a worker."""
@@ -91,6 +108,15 @@ class Engines:
                     with suppress(FileNotFoundError):  # Its work has ended meanwhile.
                         size += Path(parent, name).stat().st_size
         return max(0, size - self.table_bytes)
+
+    def linked_bytes(self) -> int:
+        """Returns the size of the SSTables that a snapshot shares, so that no compaction frees them. Call it in a worker."""
+        size = 0
+        for table in self._btree_path.with_name(LSM_DIRECTORY).glob("*.sst"):
+            with suppress(FileNotFoundError):  # It has been compacted meanwhile.
+                status = table.stat()
+                size += status.st_size if status.st_nlink > 1 else 0
+        return size
 
     def unfinished(self) -> Iterator[tuple[bytes, bytes]]:
         journal = self._journal(self.lsm.btree_position)
@@ -205,7 +231,7 @@ class Engines:
         for engine in self._all:
             engine.close()
 
-    def finish_flush(self, tables: LsmWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
+    def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
         """The three steps of a flush. `runs` are the rows for the B-tree. Raises FlushFailed."""
         if not runs and not self._has_journal:
             tables.finish(position, stamp)
@@ -265,7 +291,7 @@ class Engines:
 class _Writer:
     """One flush. The rows for the B-tree wait in memory, where the frozen memtable has their records anyway."""
 
-    def __init__(self, engines: Engines, tables: LsmWriter) -> None:
+    def __init__(self, engines: Engines, tables: LsmWriter | BatchWriter) -> None:
         self._engines = engines
         self._tables = tables
         self._runs: deque[Pairs] = deque()
@@ -276,6 +302,10 @@ class _Writer:
             self._runs.append([pair for pair in records if _is_for_btree(pair[0])])
             records = [pair for pair in records if not _is_for_btree(pair[0])]
         self._tables.add(records)
+
+    def replacement(self) -> _Writer | None:
+        tables = self._tables.replacement()
+        return None if tables is None else _Writer(self._engines, tables)
 
     def finish(self, position: int, stamp: int) -> None:
         self._engines.finish_flush(self._tables, self._runs, position, stamp)

@@ -1,16 +1,24 @@
 """The `lsm` engine: RocksDB, an LSM tree (O'Neil et al. 1996), which gets whole SSTables.
 
-    flush:  sorted records ▶ SstFileWriter ▶ staging/*.sst ▶ one atomic ingest (files are linked, not copied)
+    flush:            sorted records ▶ SstFileWriter ▶ staging/*.sst ▶ one atomic ingest (files are linked, not copied)
+    with slow syncs:  sorted records ▶ WriteBatch ▶ one atomic write to RocksDB's memtable ▶ RocksDB flushes that
 
-Records get in only by ingest. RocksDB's own log is not used, and its memtable has only the ranges that `drop` removes. The last
-key of a flush is a meta key, which sorts behind every storage key and has the commit log's position. To ingest several files is
-one edit of RocksDB's manifest, so records and position arrive together or not at all (S2).
+RocksDB's own log is not used. The last key of a flush is a meta key, which sorts behind every storage key and has the commit
+log's position. Either way is one edit of RocksDB's manifest, so records and position are durable together or not at all (S2).
 
-In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correctly, but hold the interpreter lock meanwhile. So
-filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
-data before `finish`, without the lock. `get` with a list releases the lock. With one key it does not, so only the event loop
-calls it, and only while that proves fast (page_cache.py). Otherwise the loop asks RocksDB for what its own cache can tell (B4).
-What iterators and `ingest_external_file` read is brought into the page cache first (lsm_iterator.py).
+rocksdict 0.3 releases the interpreter lock only in `get` with a list, `flush`, `compact_range` and `close`. Its other calls stop
+the event loop for as long as they take, in whichever thread they run. This is how each is kept from waiting:
+
+    `get` with one key           Only the event loop calls it, while that proves fast (page_cache.py). Otherwise the loop asks
+                                 RocksDB for what its own cache can tell (B4).
+    iterators                    What they read is brought into the page cache first (lsm_iterator.py).
+    `write`, `delete_range`      They would sleep in a write stall. Stalls are off, and `busy` holds flushes back instead.
+    `SstFileWriter.finish`       It syncs, so a sync without the lock saves most data first. Files have a limited size, and
+                                 filters and indexes have partitions, which are built while records are written.
+    `ingest_external_file`       It would wait for a flush of the memtable, so `flush` comes first. It also syncs each file, the
+                                 directory, and twice the manifest. So a flush first times a sync, and may take the other way.
+    checkpoints                  They are not used (lsm_snapshot.py).
+    opening, and `set_options`   They sync. A node that serves calls them only after a full disk, or after damage.
 
 Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
 rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again. A
@@ -24,8 +32,10 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Callable, Collection, Iterator, Sequence
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from operator import itemgetter
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
@@ -37,13 +47,13 @@ from rocksdict import (
     BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
-    Checkpoint,
     CompactOptions,
     DBCompressionType,
     IngestExternalFileOptions,
     Options,
     Rdict,
     SstFileWriter,
+    WriteBatch,
     WriteOptions,
 )
 
@@ -52,7 +62,9 @@ from ringwise.core.errors import RecordDamaged
 from ringwise.core.store.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
+from ringwise.storage.engines.levels import COMPACTION_FILES, LevelSizes, level_sizes
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
+from ringwise.storage.engines.lsm_snapshot import link_snapshot
 from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.engines.record_sizes import RecordSizes
 from ringwise.storage.engines.shared_lock import SharedLock
@@ -87,18 +99,22 @@ _ENGINE_FILES = re.compile(
 
 _FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms for each of this size
 _RANGE_BYTES_MIN = 1024 * 1024  # of records that are worth a file of their own, which needs no compaction
-_LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
 # With RocksDB's 100 ms between two refills of that limit, a compaction keeps a processor for tens of milliseconds in a row.
 _REFILL_US = 2_000
-# So many files in level 0 start a compaction. With more, it rewrites fewer bytes, but a read has to ask the filter of each file.
-_COMPACTION_FILES = 8
-_FILES_OF_A_COMPACTION = 25  # RocksDB rewrites at most so many at once, unless they are in level 0.
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
+_NEVER_FILES = 1 << 30
+_MEMTABLES_MAX = (
+    16  # This is more than threads can flush at once. RocksDB stalls writes when so many wait for their flush.
+)
+_SLOW_SYNC_S = 0.1  # An ingestion syncs at least five times.
+_BATCH_ROWS_PER_S, _BATCH_BYTES_PER_S = 2_000_000, 1024 * 1024 * 1024  # RocksDB's memtable takes a batch about so fast.
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
-_SALVAGE_CACHE_BYTES, _SALVAGE_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
+_SECOND_CACHE_BYTES, _SECOND_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
 _INDEX_SHARE = 100  # an index takes about a hundredth of its file
+
+_Span = tuple[bytes, bytes]  # the first and the last key of a file
 
 
 class LsmEngine:
@@ -111,9 +127,10 @@ class LsmEngine:
         open_files_max: int = 1024,
         read_only: bool = False,
         memtable_bytes: int = 256 * 1024 * 1024,
+        room_bytes: int | None = None,
     ) -> None:
         """At most `open_files_max` SSTables stay open. Others are opened when they are read. The levels have sizes that fit
-        flushes of `memtable_bytes`."""
+        flushes of `memtable_bytes`, and compactions within `room_bytes` of free space."""
         self._path = Path(path)
         self._staging = self._path / _STAGING
         if not read_only:
@@ -122,13 +139,21 @@ class LsmEngine:
             check_manifest(manifest)
         self._cache, self._cache_bytes_min = Cache(cache_bytes), cache_bytes
         self._options = _options(self._cache)
-        self._limits = open_files_max, memtable_bytes
+        self._open_files_max = open_files_max
+        self._sizes = level_sizes(memtable_bytes, room_bytes)
+        self._reserve_bytes_max = level_sizes(memtable_bytes).room_bytes
         self._page_cache = PageCacheWatch()
         self.pages = PageReader(self)
         self._links = ExitStack()
         self._lock = SharedLock()  # exclusive while the database is opened again
+        self._reclaim_lock = threading.Lock()  # The room does for one manual compaction beside RocksDB's own.
         self._numbers: dict[str, int] = {}
-        self._is_open = self._must_reopen = self._is_paused = False
+        self._is_open = self._must_reopen = self._is_paused = self._lacks_room = False
+        self._largest_compaction_bytes = 0
+        self._unlogged = WriteOptions()
+        self._unlogged.disable_wal = True  # type: ignore[method-assign,assignment]  # the stubs call it a method
+        self._compaction = CompactOptions()
+        self._compaction.set_exclusive_manual_compaction(False)
         try:
             self._open(read_only)
         except Exception as error:  # rocksdict raises bare Exception
@@ -136,19 +161,17 @@ class LsmEngine:
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
         self._ingest_options = IngestExternalFileOptions()
         self._ingest_options.set_move_files(True)
-        self._unlogged = WriteOptions()
-        self._unlogged.disable_wal = True  # type: ignore[method-assign,assignment]  # the stubs call it a method
         self._is_damaged = False  # as far as reads have seen
         self.damage = Damage()
         self._dropped: list[tuple[bytes, bytes]] = []  # ranges that may be only in RocksDB's memtable
-        self._compaction = CompactOptions()
-        self._compaction.set_exclusive_manual_compaction(False)
         # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
         self._position, self._stamp, self.btree_position = self._read_meta()
         self.sizes = RecordSizes()
         with suppress(ReadFailed):  # reads fill the table again
             self.sizes = RecordSizes(*self.get_many([_SIZES_KEY]))
         self._flushes = 0
+        if not read_only:
+            self._start_compactions()
 
     @property
     def position(self) -> int:
@@ -218,11 +241,19 @@ class LsmEngine:
 
     @property
     def reserve_bytes(self) -> int:
-        """Returns the free space that its largest compaction needs: that of level 0 with the next level, or a deeper one."""
-        memtable_bytes = self._limits[1]
-        level_base_bytes, file_bytes = _level_sizes(memtable_bytes)
-        largest = max(_COMPACTION_FILES * memtable_bytes + level_base_bytes, _FILES_OF_A_COMPACTION * file_bytes)
-        return min(self.table_bytes, largest)
+        """Returns the free space that its largest compaction needs. Call it in a worker."""
+        if self.margin_bytes:  # Files from before, or a backlog in level 0, may not fit the room.
+            with self._lock.unless_exclusive() as is_held:
+                if is_held and self._is_open:
+                    self._largest_compaction_bytes = self._ahead.levels().largest_compaction(self._base_level)
+        needed_bytes = max(self._sizes.room_bytes, self._largest_compaction_bytes + self.margin_bytes)
+        return min(self.table_bytes, self._reserve_bytes_max, needed_bytes)
+
+    @property
+    def margin_bytes(self) -> int:
+        """Returns the part of `reserve_bytes` that is for the input of the compaction before (levels.py)."""
+        room_bytes = self._sizes.room_bytes
+        return room_bytes // 2 if room_bytes < min(self._reserve_bytes_max, self.table_bytes) else 0
 
     @property
     def cache_bytes(self) -> int:
@@ -284,7 +315,7 @@ class LsmEngine:
         return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        with self._lock, self._noting_damage():
+        with self._reclaim_lock, self._lock, self._noting_damage():
             try:
                 flushed = len(self._dropped)
                 self._db.flush()
@@ -298,13 +329,13 @@ class LsmEngine:
                             self._db.flush()  # it repeats the error of the compaction
                         raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
             finally:
-                if self._is_paused:
-                    self._db.set_options({"disable_auto_compactions": "false"})
+                if self._is_paused or self._lacks_room:
                     self._is_paused = False
+                    self._compact_if_room()
 
     def salvage(self) -> None:
         directory = self._staging / "salvage"
-        options = _options(Cache(_SALVAGE_CACHE_BYTES), _SALVAGE_FILES_MAX)
+        options = _options(Cache(_SECOND_CACHE_BYTES), _SECOND_FILES_MAX)
         options.set_disable_auto_compactions(True)
 
         def meta(lost: list[LostRange]) -> dict[bytes, bytes]:
@@ -341,7 +372,8 @@ class LsmEngine:
     def snapshot(self, directory: Path) -> None:
         """Makes a directory with hard links to the present SSTables. Raises FlushFailed."""
         with self._lock, _flushing():
-            Checkpoint(self._db).create_checkpoint(str(directory))
+            self._flush_memtable()
+            link_snapshot(self._path, directory, _tables_in)
 
     def close(self) -> None:
         """Raises FlushFailed if a compaction has ended all writing."""
@@ -357,10 +389,22 @@ class LsmEngine:
         with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
-    def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
-        """Take in the files of a flush, all in one step."""
+    def ingest(self, files: Mapping[Path, _Span], position: int, stamp: int, btree_position: int) -> None:
+        """Takes in the files of a flush, all in one step. Each comes with its first and its last key."""
         with self._lock, self._noting_damage():
+            for first, last in files.values():
+                self._keep_in_level_0(first, last)
+            self._flush_memtable()
             self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
+            if self._lacks_room:
+                self._compact_if_room()
+        self._position, self._stamp, self.btree_position = position, stamp, btree_position
+
+    def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
+        """Takes in the rows of a flush, all in one step. It holds the interpreter lock to copy them, but not to sync."""
+        with self._lock, self._noting_damage():
+            self._db.write(batch, self._unlogged)
+            self._db.flush()
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
     def meta_rows(
@@ -385,15 +429,63 @@ class LsmEngine:
 
     def _open(self, read_only: bool) -> None:
         directory = self._links.enter_context(_links_to(self._path)) if read_only else str(self._path)
-        options = _options(self._cache, *self._limits)
-        options.set_disable_auto_compactions(self._is_paused)
+        options = _options(self._cache, self._open_files_max, self._sizes)
+        options.set_disable_auto_compactions(True)
         access = AccessType.read_only() if read_only else AccessType.read_write()
         # Unless the column family is named, rocksdict takes its options from the last run's file, without cache and filters.
         self._db = Rdict(directory, options, {"default": options}, access)
         self._ahead = ReadAhead(self._db, self._page_cache)
         self._is_open = True
-        if not read_only:  # else the blocks of deleted SSTables would fill the cache
-            self._db.set_options({"uncache_aggressiveness": "300"})
+
+    def _start_compactions(self) -> None:
+        """Raises EngineDamaged."""
+        with suppress(ReadFailed), self._reading():  # It notes the damage, which a salvage then removes.
+            self._divide_wide_tables()
+        try:
+            self._compact_if_room()
+        except Exception as error:  # rocksdict raises bare Exception
+            raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
+
+    def _flush_memtable(self) -> None:
+        if self._db.property_int_value("rocksdb.num-entries-active-mem-table"):
+            self._db.flush()
+
+    @property
+    def _base_level(self) -> int:
+        return self._db.property_int_value("rocksdb.base-level") or 0
+
+    def _divide_wide_tables(self) -> None:
+        """Rewrites the files of an earlier release whose compaction into the next level could fill the disk.
+
+        A compaction into their own level ends each new file before it overlaps too much. A deletion from above causes one.
+        """
+        levels, free = self._ahead.levels(), shutil.disk_usage(self._path).free
+        for table in levels.wide_tables(free // 2):
+            if levels.top_compaction(self._base_level) + table.size_bytes < free and (key := self._mark(table.first)):
+                self._db.compact_range(key, key, self._compaction)
+
+    def _compact_if_room(self) -> None:
+        """Lets RocksDB compact by itself, unless level 0 is so large that this would fill the disk."""
+        self._lacks_room = self._ahead.levels().top_compaction(self._base_level) > shutil.disk_usage(self._path).free
+        if not (self._lacks_room or self._is_paused):
+            # Without the second option, which `Options` lacks, the blocks of deleted SSTables would fill the cache.
+            self._db.set_options({"disable_auto_compactions": "false", "uncache_aggressiveness": "300"})
+
+    def _keep_in_level_0(self, first: bytes, last: bytes) -> None:
+        """Prevents that a new file lands directly on a large level, all of which its compaction would then rewrite at once.
+
+        RocksDB puts a file above the highest level that has a key in its range.
+        """
+        if self._ahead.levels().bytes_below(first, last) > self._sizes.compaction_bytes:
+            self._mark(first)
+
+    def _mark(self, key: bytes) -> bytes | None:
+        """Deletes the very next key if that does not exist, which changes no row. Returns the key of this deletion."""
+        absent = key + b"\0"
+        if self._db.get([absent]) != [None]:
+            return None
+        self._db.delete(absent, self._unlogged)
+        return absent
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
         """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""
@@ -407,6 +499,7 @@ class LsmEngine:
                 while_closed()
                 self._remove_half_config()
                 self._open(read_only=False)
+                self._compact_if_room()
             except Exception:  # rocksdict raises bare Exception
                 self._open(read_only=True)
                 raise
@@ -491,7 +584,8 @@ class LsmWriter:
         self._stem = stem
         self._options = options
         self._writers: dict[Path, SstFileWriter] = {}
-        self._first_keys: dict[SstFileWriter, bytes] = {}
+        self._spans: dict[Path, _Span] = {}
+        self._rows = self._bytes = 0
         self._slots: list[int] = []  # of the first and the last record of each run, until the summaries begin
         self._next_file()
 
@@ -499,30 +593,44 @@ class LsmWriter:
         with _flushing():
             if self._ends_range(records) or self._writer.file_size() >= _FILE_BYTES:
                 self._next_file()
-            writer = self._writer
-            if records:
-                self._first_keys.setdefault(writer, records[0][0])
-            for key, record in records:
-                if record:
-                    writer[key] = record
-                else:
-                    del writer[key]
+            self._write(records)
+
+    def replacement(self) -> BatchWriter | None:
+        """Returns a writer of a batch if one sync of the ingestion takes long, and longer than that whole batch would."""
+        began_s = perf_counter()
+        with _flushing():
+            sync_path(self._stem.parent)
+        batch_s = self._rows / _BATCH_ROWS_PER_S + self._bytes / _BATCH_BYTES_PER_S
+        return BatchWriter(self._engine) if perf_counter() - began_s > max(_SLOW_SYNC_S, batch_s) else None
 
     def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
         btree_position = btree_position or self._engine.btree_position
         with _flushing():
-            for key, value in self._engine.meta_rows(position, stamp, btree_position).items():
-                self._writer[key] = value
+            self._write([*self._engine.meta_rows(position, stamp, btree_position).items()])
             for file, writer in self._writers.items():
                 sync_path(file)
                 writer.finish()
-                self._engine.read_for_ingest(file, self._first_keys.get(writer, _META_KEY))
-            self._engine.ingest(list(self._writers), position, stamp, btree_position)
+                self._engine.read_for_ingest(file, self._spans[file][0])
+            self._engine.ingest(self._spans, position, stamp, btree_position)
 
     def abort(self) -> None:
         for file in self._writers:
             with suppress(OSError):  # the next start removes the file
                 file.unlink()
+
+    def _write(self, records: Sequence[tuple[bytes, bytes]]) -> None:
+        if not records:
+            return
+        self._rows += len(records)
+        self._bytes += sum(map(len, map(itemgetter(1), records)))
+        first, _ = self._spans.get(self._file, records[0])
+        self._spans[self._file] = first, records[-1][0]
+        writer = self._writer
+        for key, record in records:
+            if record:
+                writer[key] = record
+            else:
+                del writer[key]
 
     def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
         """Whether the summaries follow upon the records of few slots, as when slots move (T4). Without them, the file overlaps
@@ -534,10 +642,37 @@ class LsmWriter:
         return bool(slots) and slots[-1] - slots[0] < SLOTS // 2 and self._writer.file_size() >= _RANGE_BYTES_MIN
 
     def _next_file(self) -> None:
-        file = self._stem.with_name(f"{self._stem.name}-{len(self._writers)}.sst")
+        self._file = file = self._stem.with_name(f"{self._stem.name}-{len(self._writers)}.sst")
         self._writer = SstFileWriter(self._options)
         self._writer.open(str(file))
         self._writers[file] = self._writer
+
+
+class BatchWriter:
+    """The rows of one flush, in memory. It takes the place of an `LsmWriter` while syncs are slow."""
+
+    def __init__(self, engine: LsmEngine) -> None:
+        self._engine = engine
+        self._batch = WriteBatch(raw_mode=True)
+
+    def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
+        for key, record in records:
+            if record:
+                self._batch.put(key, record)
+            else:
+                self._batch.delete(key)
+
+    def replacement(self) -> None:
+        return None
+
+    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
+        btree_position = btree_position or self._engine.btree_position
+        with _flushing():
+            self.add([*self._engine.meta_rows(position, stamp, btree_position).items()])
+            self._engine.write(self._batch, position, stamp, btree_position)
+
+    def abort(self) -> None:
+        self._batch = WriteBatch(raw_mode=True)
 
 
 @contextmanager
@@ -559,14 +694,15 @@ def _links_to(path: Path) -> Iterator[str]:
         yield directory
 
 
-def _level_sizes(memtable_bytes: int) -> tuple[int, int]:
-    """Returns the bytes of the level below level 0, and those of a file that a compaction writes."""
-    # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
-    level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, _COMPACTION_FILES // 2 * memtable_bytes)
-    return level_base_bytes, min(_FILE_BYTES, level_base_bytes // 2)
+def _tables_in(path: Path) -> set[str]:
+    """Returns the names of the SSTables that the manifest in a directory lists."""
+    options = _options(Cache(_SECOND_CACHE_BYTES), _SECOND_FILES_MAX)
+    options.set_skip_stats_update_on_db_open(True)  # It would read from the files.
+    with _links_to(path) as links, closing(Rdict(links, options, {"default": options}, AccessType.read_only())) as db:
+        return {Path(file["name"]).name for file in db.live_files()}
 
 
-def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> Options:
+def _options(cache: Cache, open_files_max: int = 0, sizes: LevelSizes | None = None) -> Options:
     table = BlockBasedOptions()
     table.set_bloom_filter(_BLOOM_BITS, False)
     table.set_block_cache(cache)
@@ -583,13 +719,19 @@ def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> 
     options.set_compression_type(DBCompressionType.lz4())  # Zstandard would double the time of a read
     options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
     if open_files_max:  # for the database, not for a writer of SSTables
-        level_base_bytes, file_bytes = _level_sizes(memtable_bytes)
+        sizes = sizes or level_sizes(0)
         options.set_max_background_jobs(2)
         options.set_ratelimiter(_COMPACTION_BYTES_PER_S, _REFILL_US, 10)
         options.set_max_open_files(open_files_max)
-        options.set_target_file_size_base(file_bytes)
-        options.set_max_bytes_for_level_base(level_base_bytes)
-        options.set_level_zero_file_num_compaction_trigger(_COMPACTION_FILES)
+        options.set_target_file_size_base(sizes.file_bytes)
+        options.set_max_bytes_for_level_base(sizes.base_bytes)
+        options.set_max_compaction_bytes(sizes.compaction_bytes)
+        options.set_level_zero_file_num_compaction_trigger(COMPACTION_FILES)
+        options.set_level_zero_slowdown_writes_trigger(_NEVER_FILES)
+        options.set_level_zero_stop_writes_trigger(_NEVER_FILES)
+        options.set_soft_pending_compaction_bytes_limit(0)
+        options.set_hard_pending_compaction_bytes_limit(0)
+        options.set_max_write_buffer_number(_MEMTABLES_MAX)
         options.set_keep_log_file_num(3)
         options.set_max_log_file_size(1024 * 1024)
         options.set_bytes_per_sync(1024 * 1024)

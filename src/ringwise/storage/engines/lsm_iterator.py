@@ -13,10 +13,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import Any
 
 from rocksdict import Rdict, ReadOptions
 
+from ringwise.storage.engines.levels import Levels, Table
 from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.engines.sstable import read_blocks
 
@@ -27,20 +28,13 @@ KEPT_S = 0.5  # The page cache keeps blocks for at least so long, so the next pa
 CALLS = 8  # of the system, at most, for the blocks of one file
 
 
-class _Table(NamedTuple):
-    first: bytes
-    last: bytes
-    path: str
-
-
 class ReadAhead:
     """For one open database."""
 
     def __init__(self, db: Rdict, page_cache: PageCacheWatch) -> None:
         self.db = db
         self._page_cache = page_cache
-        # A version, and its lists of SSTables that do not overlap: each one of level 0, and each further level.
-        self._listed: tuple[int, list[list[_Table]]] = -1, []
+        self._listed = -1, Levels(())  # a version, and its SSTables
         # Each file has the keys between which it was last read, and the time until which that counts.
         self._last_read: dict[str, tuple[bytes, bytes | None, float]] = {}
 
@@ -53,7 +47,7 @@ class ReadAhead:
         """Reads about so many bytes of each level. Returns the key, at most `end`, below which an iterator needs no disk."""
         inside: list[bytes] = []
         now_s = monotonic()
-        for tables in self._levels():
+        for tables in self.levels().runs:
             for at in range(bisect_left(tables, start, key=attrgetter("last")), len(tables)):
                 path = tables[at].path
                 first, upto, until_s = self._last_read.get(path, (b"", b"", 0.0))
@@ -69,13 +63,17 @@ class ReadAhead:
             self.db.get([*inside])  # RocksDB opens the files for this, without the lock
         return end
 
-    def _levels(self) -> list[list[_Table]]:
+    def levels(self) -> Levels:
+        """Returns the SSTables of the present version."""
         if (version := self.version) != self._listed[0]:
-            levels: dict[int | str, list[_Table]] = {}
-            for file in self.db.live_files():
-                table = _Table(file["start_key"] or b"", file["end_key"] or b"", self.db.path() + file["name"])
-                levels.setdefault(file["level"] or table.path, []).append(table)
-            self._listed = version, [sorted(tables) for tables in levels.values()]
+            path = self.db.path()
+            tables = (
+                Table(
+                    file["start_key"] or b"", file["end_key"] or b"", path + file["name"], file["level"], file["size"]
+                )
+                for file in self.db.live_files()
+            )
+            self._listed = version, Levels(tables)
             self._last_read = {}
         return self._listed[1]
 

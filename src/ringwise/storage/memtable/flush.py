@@ -6,7 +6,8 @@
                                                             a worker encodes large records
                then the summaries (summaries/rows.py)
     FINISHING  the engine syncs the SSTables, and takes     in a worker
-               them in with the log position, in one step
+               them in with the log position, in one step;
+               if syncs are slow, WRITING begins again
     MOVING     from the frozen memtable into the cache      on the loop, a few records at a time
 
 Meanwhile, each record is always in the frozen memtable or, once its slot has moved, in the cache or the engine. A slot moves as a
@@ -75,11 +76,11 @@ class Flush:
         self._paused_steps: Iterator[None] | None = None  # until then
         self.retry()
 
-    def retry(self) -> None:
-        """Begin again after a failure."""
+    def retry(self, writer: FlushWriter | None = None) -> None:
+        """Begins again: after a failure, or with a writer that replaces the first one."""
         self.failed = False
         self._writing = True
-        self._steps: Iterator[None] | None = self._write()  # None while there is nothing to do on the loop
+        self._steps: Iterator[None] | None = self._write(writer)  # None while there is nothing to do on the loop
 
     def step(self) -> bool:
         """Do a little; False if there is nothing to do here at the moment."""
@@ -117,11 +118,11 @@ class Flush:
             self._writer.abort()
             self._writer = None
 
-    def _write(self) -> Iterator[None]:
+    def _write(self, writer: FlushWriter | None) -> Iterator[None]:
         yield from self._pages.prepare_small_changes()
         if not self._pages.is_prepared:
             yield from self._in_worker(self._pages.prepare)
-        self._writer = writer = self._engine.flush()
+        self._writer = writer = writer or self._engine.flush()
         for pairs in self._pages.merged_with(self._runs()):
             yield from self._add(writer, pairs)
         if pairs := self._pages.free_list_rows():
@@ -130,7 +131,14 @@ class Flush:
             writer.add(pairs)
             yield
         self._writing = False
-        self._worker.submit(lambda: writer.finish(self._position, self._stamp), self._finished)
+        self._worker.submit(partial(self._finish, writer), self._finished)
+
+    def _finish(self, writer: FlushWriter) -> FlushWriter | None:
+        """Runs in the worker. Returns the writer with which to begin again, or None if the engine has the records."""
+        replacement = writer.replacement()
+        if replacement is None:
+            writer.finish(self._position, self._stamp)
+        return replacement
 
     def _runs(self) -> Iterator[Pairs]:
         for pairs in _sorted_runs(self._tables):
@@ -176,12 +184,15 @@ class Flush:
         if self._writing:
             self._steps, self._paused_steps = self._paused_steps, None
 
-    def _finished(self, error: BaseException | None) -> None:
-        if error is not None:
-            self._fail(error)
-            return
-        self._steps = self._move()
-        self._on_flushed(None)
+    def _finished(self, outcome: FlushWriter | BaseException | None) -> None:
+        if isinstance(outcome, BaseException):
+            self._fail(outcome)
+        elif outcome is not None:
+            self._remove_files()
+            self.retry(outcome)
+        else:
+            self._steps = self._move()
+            self._on_flushed(None)
 
     def _move(self) -> Iterator[None]:
         yield from self._pages.commit()
