@@ -10,7 +10,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static volatile struct { uint64_t delay_us, reads, main_thread_reads, sync_pid, sync_us; } *shared;
+static volatile struct { uint64_t delay_us, reads, main_thread_reads, sync_pid, sync_us, blocking_syncs; } *shared;
 static __thread int is_main_thread;
 
 __attribute__((constructor)) static void map_shared_file(void) {
@@ -36,8 +36,12 @@ ssize_t pread64(int file, void *buffer, size_t size, off64_t at) { return pread(
 static int has_slow_syncs(void) { return shared && shared->sync_us && shared->sync_pid == (uint64_t)getpid(); }
 
 static int sync_slowly(long call, int file) {
-    if (has_slow_syncs())
+    if (has_slow_syncs()) {
+        int (*has_interpreter_lock)(void) = dlsym(RTLD_DEFAULT, "PyGILState_Check");
+        if (is_main_thread || (has_interpreter_lock && has_interpreter_lock()))
+            __atomic_fetch_add(&shared->blocking_syncs, 1, __ATOMIC_RELAXED);
         usleep(shared->sync_us);
+    }
     return syscall(call, file);
 }
 

@@ -42,6 +42,11 @@ class NetworkDisk:
     def set_sync_delay(self, pid: int, sync_ms: float) -> None:
         self._numbers[3], self._numbers[4] = pid, round(sync_ms * 1000)
 
+    @property
+    def blocking_syncs(self) -> int:
+        """Returns how many delayed syncs have run on the main thread, or with the interpreter lock."""
+        return self._numbers[5]
+
     def take_reads(self) -> tuple[int, int]:
         """The delayed reads since the last call: all, and those of main threads."""
         reads = self._numbers[1], self._numbers[2]

@@ -25,6 +25,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_btree_row, key_of, s
 from ringwise.core.data.record import CHECKSUM_BYTES, with_checksum
 from ringwise.core.store.late_writes import LATE, written_row
 from ringwise.core.store.step_rows import STEPS
+from ringwise.storage.backups.snapshot_writer import SnapshotWriter
 from ringwise.storage.engine import Pairs
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import ReadFailed
@@ -38,7 +39,6 @@ SLOTS_AT_ONCE = 256
 ROWS_AT_ONCE = 512
 ROW_BYTES = 2048  # To copy a row takes as long as to copy so many of its bytes.
 BTREE_BYTES_MAX = 16 * 1024 * 1024  # Rows for a B-tree wait in memory until their flush ends.
-CACHE_BYTES, FILES_MAX = 8 * 1024 * 1024, 20  # These limit the engine of a copy, which is only written.
 _NOTE = ".note"
 _BUCKET = slice(2, 2 + BUCKET_BYTES)
 
@@ -124,19 +124,20 @@ def copy_rows(
 
     Raises StorageError, RecordDamaged and OSError.
     """
-    with closing(Engines(snapshot, CACHE_BYTES, FILES_MAX)) as copy:
-        writer, btree_bytes = copy.flush(), 0
+    with closing(SnapshotWriter(snapshot)) as copy:
+        btree_bytes = 0
         for rows in _rows_of(engine, prefixes):
-            writer.add(rows)
+            copy.add(rows)
             btree_bytes += sum(len(key) + len(row) for key, row in rows if is_btree_row(key[_BUCKET]))
             if btree_bytes > BTREE_BYTES_MAX:
-                writer.finish(copy.position + 1, engine.stamp)
-                writer, btree_bytes = copy.flush(), 0
+                copy.end_flush(engine.stamp)
+                btree_bytes = 0
             yield
-        writer.finish(copy.position + 1, engine.stamp)
+        copy.end_flush(engine.stamp)
         if votes:
-            (writer := copy.flush()).add(votes)
-            writer.finish(copy.position + 1, engine.stamp)
+            copy.add(votes)
+            copy.end_flush(engine.stamp)
+        copy.finish()
 
 
 def _rows_of(engine: Engines, prefixes: Collection[bytes]) -> Iterator[Pairs]:

@@ -1,0 +1,90 @@
+"""Writes a new snapshot from rows, in a process of its own.
+
+To create a RocksDB takes many syncs, during which rocksdict holds the interpreter lock. That would stop a node's event loop.
+
+    the node ── on stdin: runs of rows, a stamp to end each flush, None at the end ──▶ this module's `main`
+"""
+
+from __future__ import annotations
+
+import pickle
+import signal
+import subprocess
+import sys
+from contextlib import closing, suppress
+from pathlib import Path
+
+from ringwise.storage.engine import FlushWriter, Pairs
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.errors import FlushFailed, StorageError
+
+CACHE_BYTES, FILES_MAX = 8 * 1024 * 1024, 20  # These limit an engine that is only written.
+
+
+class SnapshotWriter:
+    """Call its methods in a worker, and `close` in any case. They raise FlushFailed and OSError."""
+
+    def __init__(self, snapshot: Path) -> None:
+        # The process inherits the mask. A signal to the whole group is for the node, which then gives the snapshot up.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
+        try:
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", __name__, snapshot],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+            )
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def add(self, rows: Pairs) -> None:
+        """Adds (storage key, record), which ascend within a flush."""
+        self._send(rows)
+
+    def end_flush(self, stamp: int) -> None:
+        self._send(stamp)
+
+    def finish(self) -> None:
+        """Waits until the snapshot has all flushes that have ended."""
+        self._send(None)
+        self._await_end()
+
+    def close(self) -> None:
+        """Gives up a snapshot that is not finished. Nothing writes to its directory afterwards."""
+        self._process.kill()
+        if self._process.returncode is None:
+            with suppress(BrokenPipeError):  # The last rows have not been sent.
+                self._process.communicate()
+
+    def _send(self, message: Pairs | int | None) -> None:
+        assert self._process.stdin is not None
+        try:
+            pickle.dump(message, self._process.stdin)
+        except BrokenPipeError:
+            self._await_end()
+            raise
+
+    def _await_end(self) -> None:
+        _, errors = self._process.communicate()
+        if code := self._process.returncode:
+            reason = errors.decode(errors="replace").strip().rpartition("\n")[2]
+            raise FlushFailed(reason or f"the process that writes the snapshot has ended with status {code}")
+
+
+def main(snapshot: Path) -> None:
+    with closing(Engines(snapshot, CACHE_BYTES, FILES_MAX)) as engine:
+        writer: FlushWriter = engine.flush()
+        while (message := pickle.load(sys.stdin.buffer)) is not None:
+            if isinstance(message, int):
+                writer.finish(engine.position + 1, message)
+                writer = engine.flush()
+            else:
+                writer.add(message)
+        writer.abort()
+
+
+if __name__ == "__main__":
+    try:
+        main(Path(sys.argv[1]))
+    except (StorageError, OSError) as error:
+        sys.exit(str(error))
