@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import redis
+from checks import releases
 from harness.servers import disk_bytes
 from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, TryAgainError
@@ -48,14 +49,14 @@ class Site:
     def disk(self, megabytes: int = DISK_MB) -> Path:
         return self.stack.enter_context(memory_file_system(self.directory / f"disk{len(self.nodes)}", megabytes))
 
-    def add(self, disk: Path, *options: str) -> None:
+    def add(self, disk: Path, *options: str, prefix: tuple[str, ...] = ()) -> None:
         name = f"n{len(self.nodes) + 1}"
         joins = ("--join", f"127.0.0.1:{self.nodes[0].port + 2000}") if self.nodes else ()
         node = Machine(self.directory, name, "--name", name, *joins, *options)
         node.data = disk / name
         self.stack.callback(lambda: print(node.log.read_text()))
         self.stack.callback(node.kill)
-        node.start()
+        node.start(prefix=prefix)
         self.nodes.append(node)
         client = redis.Redis(port=node.port, socket_timeout=PATIENCE_S, retry=Retry(NoBackoff(), 0))
         self.clients.append(self.stack.enter_context(client))
@@ -190,6 +191,11 @@ def is_passing(reply: object) -> bool:
     )
 
 
+def used_share(disk: Path) -> float:
+    usage = shutil.disk_usage(disk)
+    return usage.used / usage.total
+
+
 def http(node: Machine, method: str, path: str) -> tuple[int, str]:
     with closing(HTTPConnection("127.0.0.1", node.port + 1000, timeout=PATIENCE_S)) as connection:
         connection.request(method, path, b"v" if method == "PUT" else None)
@@ -207,8 +213,38 @@ def site(tmp_path: Path) -> Iterator[Site]:
 def test_full_disks_refuse_growth_until_keys_are_deleted(site: Site, engine: str) -> None:
     site.start(engine)
     site.fill()
+    assert len(site.kept) * site.value_bytes > {"lsm": 0.45, "btree": 0.25}[engine] * DISK_MB * MEBIBYTE
     until(lambda: not site.write_batch() and site.reports_refusal(), "all reports to name the refusal")
     site.write_again(site.remove_half("DEL") // 4)
+    site.check()
+
+
+def test_an_option_sets_the_reserve(site: Site) -> None:
+    site.add(disk := site.disk(), "--reserve-mb", "24")
+    site.create("lsm")
+    site.fill()
+    assert 23 * MEBIBYTE < shutil.disk_usage(disk).free < 28 * MEBIBYTE
+
+
+@long
+@pytest.mark.skipif(not releases.has_history(), reason="needs the history of the clone")
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_volume_that_an_earlier_release_has_half_filled_takes_writes_until_it_is_four_fifths_full(
+    site: Site, engine: str
+) -> None:
+    """Release 0.7.0 has no reserve, and writes SSTables of 32 MiB."""
+    earlier = releases.check_out("ceef6845", site.directory / "earlier")
+    site.add(disk := site.disk(400), "--memtable-mb", "16", prefix=earlier)
+    site.create(engine)
+    site.value_bytes = 50_000
+    while used_share(disk) < 0.55 or len(site.kept) * site.value_bytes < 140 * MEBIBYTE:
+        assert site.write_batch()
+    assert site.nodes[0].end() == 0
+    site.clients[0].connection_pool.disconnect()
+    site.nodes[0].start()
+    site.fill()
+    assert 0.75 < used_share(disk) < 0.87
+    site.write_again(site.remove_half("DEL") // 2)
     site.check()
 
 
@@ -262,7 +298,7 @@ def test_processes_that_share_a_file_system_can_all_compact(site: Site, engine: 
     site.start(engine, shared=disk)
     site.fill()
     free = shutil.disk_usage(disk).free
-    assert free > 3 * len(site.kept) * site.value_bytes
+    assert free > 3 * min(len(site.kept) * site.value_bytes, 4 * DISK_MB * MEBIBYTE / 6)
     gone = site.remove_half("DEL") + site.remove_half("DEL")
 
     def gives_space_back() -> bool:

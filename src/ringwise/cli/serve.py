@@ -320,6 +320,12 @@ PORT = click.IntRange(1, 65535)
     help="Records kept in memory.",
 )
 @click.option(
+    "--reserve-mb",
+    type=click.IntRange(16, 1 << 30),
+    help="Free space on the disk below which growth is refused, and into which compactions are fitted. The next flush comes "
+    "on top.  [default: what the compactions need, at most a sixth of the file system]",
+)
+@click.option(
     "--hints-max",
     type=click.IntRange(0, 1 << 30),
     default=1_000_000,

@@ -9,6 +9,7 @@ A measurement can be late, above all on a busy node. So all that was logged sinc
 from __future__ import annotations
 
 import asyncio
+import shutil
 import socket
 import time
 from collections.abc import Callable
@@ -16,15 +17,17 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from ringwise.core.keyspace.full_disks import AMPLE, FullDisks, Space
+from ringwise.core.keyspace.full_disks import AMPLE, FULL, FullDisks, Space
 from ringwise.runtime.flushed_data import FlushedData
-from ringwise.runtime.settings import MEBIBYTE
+from ringwise.runtime.settings import MEBIBYTE, Settings
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store
 
 BASE_BYTES = 8 * MEBIBYTE  # This is for the writes that are under way, the log of deletions, and the topology.
+RESERVE_SHARE = 1 / 6  # The reserve takes at most this share of a file system, without the next flush.
+COMPACTION_BYTES_MIN = 4 * MEBIBYTE
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
 BYTES_PER_S = 500 * MEBIBYTE  # The room is taken to shrink so fast, because a written byte also adds to the reserve.
 PAUSE_FACTOR = 10  # A pause is at least so many times the processor time of a measurement, which may list many files.
@@ -40,9 +43,20 @@ def volume_of(path: Path) -> bytes:
     return f"{machine} {path.stat().st_dev}".encode()
 
 
+def compaction_room(settings: Settings) -> int | None:
+    """Returns the bytes of the reserve into which the engines fit their compactions, or None if the disk has no known size."""
+    if settings.reserve_mb is not None:
+        reserve_bytes = settings.reserve_mb * MEBIBYTE
+    elif total_bytes := shutil.disk_usage(settings.data_dir).total:
+        reserve_bytes = int(RESERVE_SHARE * total_bytes)
+    else:
+        return None
+    return max(COMPACTION_BYTES_MIN, reserve_bytes // settings.process_count - BASE_BYTES)
+
+
 class _Measurement(NamedTuple):
     own: Space
-    compaction_bytes: int  # A compaction needs so much free space.
+    compaction_bytes: int  # To rewrite all files needs so much free space.
     position: int  # The log ended here when the measurement began.
     erasures: int  # So many erasures of flushed data had ended then.
     took_s: float  # This is processor time.
@@ -52,8 +66,18 @@ class ReserveWatch:
     """Measures more often as the room shrinks. Its worker has to be its own, so that no compaction delays it."""
 
     def __init__(
-        self, disk: OsDisk, store: Store, engine: Engines, disks: FullDisks, flushed: FlushedData, worker: ThreadWorker
+        self,
+        disk: OsDisk,
+        store: Store,
+        engine: Engines,
+        disks: FullDisks,
+        flushed: FlushedData,
+        worker: ThreadWorker,
+        settings: Settings,
     ) -> None:
+        self._set_bytes = (
+            (compaction_room(settings) or 0) if settings.reserve_mb else 0
+        )  # Even an empty node keeps these.
         self._disk, self._store, self._engine, self._disks = disk, store, engine, disks
         self._flushed, self._worker = flushed, worker
         self._volume = volume_of(disk.path)
@@ -82,12 +106,15 @@ class ReserveWatch:
     ) -> _Measurement:
         began_s, engine = time.thread_time(), self._engine
         free, compaction, stored = self._disk.free_bytes(), engine.reserve_bytes, engine.table_bytes + log_bytes
-        needed = flush_bytes + compaction
+        needed = flush_bytes + max(compaction, self._set_bytes - engine.unused_bytes)
         shared = Space(free, BASE_BYTES + needed + neighbours.reserve_bytes, stored + neighbours.stored_bytes)
         if shared.level(AMPLE) != AMPLE:  # Only then is it worth listing the files.
             # A compaction that ends during the listing has given its part back instead.
             needed = max(0, needed - max(engine.scratch_bytes(), self._disk.free_bytes() - free))
         own = Space(free, BASE_BYTES + needed, stored)
+        compaction -= engine.lsm.margin_bytes
+        if shared.level(FULL) != AMPLE:
+            compaction += engine.linked_bytes()
         return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
 
     def _measured(self, result: _Measurement | BaseException) -> None:
@@ -115,6 +142,7 @@ class ReserveWatch:
         own = Space(max(0, free - logged), reserve + store.flush_factor * logged, stored + logged)
         disks.measured(self._volume, own, self._was_erased_since(last) or self._flushed.takes_space)
         store.make_room(disks.space, disks.level, last.compaction_bytes)
+        store.pace_rewrites(disks.space, last.compaction_bytes, disks.level == FULL and disks.refuses_growth)
         step_bytes = max(STEP_BYTES_MIN, int(STEP_SHARE * abs(disks.space.room_bytes)))
         store.when_log_grows(step_bytes, partial(self._judge, last))
 

@@ -52,7 +52,7 @@ from ringwise.runtime.copied_directory import refusal_of
 from ringwise.runtime.credentials import Credentials
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
-from ringwise.runtime.disk_reserve import ReserveWatch
+from ringwise.runtime.disk_reserve import ReserveWatch, compaction_room
 from ringwise.runtime.files import FileLimits, divide_files, raise_file_limit
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.gossip import GossipSocket
@@ -207,7 +207,13 @@ class Process:
             check_engine_files(settings.data_dir)
         config = _node_config(settings)
         block_cache_bytes = block_cache_mb(settings.cache_mb) * MEBIBYTE
-        engine = Engines(settings.data_dir, block_cache_bytes, file_limits.engine, memtable_bytes=config.memtable_bytes)
+        engine = Engines(
+            settings.data_dir,
+            block_cache_bytes,
+            file_limits.engine,
+            memtable_bytes=config.memtable_bytes,
+            room_bytes=compaction_room(settings),
+        )
         conditions = Conditions()
         self._disk_watch = DiskWatch(disk, self._worker, conditions)
         self._condition_log = log.ConditionLog(conditions)
@@ -278,7 +284,7 @@ class Process:
         self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
         self._admission = Admission(node, peers, turn, settings, stop)
         self.check_versions = self._admission.check_versions
-        self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, flushed, one_thread())
+        self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, flushed, one_thread(), settings)
         job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
         self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn, flushed)
         clients = Clients(

@@ -60,6 +60,7 @@ class Settings:
     membership: Literal["local", "lan", "wan"] = "lan"
     memtable_mb: int = 256
     cache_mb: int = 256
+    reserve_mb: int | None = None  # None: a share of the file system (S12)
     hints_max: int = 1_000_000
     repair_interval_s: int = 10
     key_bytes_max: int | None = None  # these two have their defaults in NodeConfig

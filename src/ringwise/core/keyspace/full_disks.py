@@ -61,6 +61,7 @@ class FullDisks(NodeProtocol):
         super().__init__(shared)
         self.level = AMPLE
         self.space = Space(0, 0, 0)  # It includes the other members on this file system.
+        self.refuses_growth = False  # It does so in at least one bucket.
         self._quotas = quotas
         self._volume = b""
         self._reports: dict[NodeId, DiskReport] = {}
@@ -130,6 +131,7 @@ class FullDisks(NodeProtocol):
         full = sorted(topology.name_of(member) for member in topology.members if levels.get(member) == FULL)
         refused = {bucket for bucket in self._buckets if full and is_refused(bucket.slots)}
         self._quotas.set_lacking_disk(refused)
+        self.refuses_growth = bool(refused)
         if refused:
             self._conditions.set(
                 "growth_refused",
