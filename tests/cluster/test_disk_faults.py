@@ -360,6 +360,7 @@ def test_a_sync_in_the_kernel_reports_that_the_disk_has_failed(disk: FileSystem)
 
 def test_a_disk_that_fails(n1: Node, n3: Node, disk: FileSystem) -> None:
     n3.start()
+    until(partial(n3.has_ended, n3.ask("RW.COMPACT")), "a compaction, so that no other one replaces the files")
     disk.fail(n3.data.glob(FILES["lsm"]))
     check_contained(n1, n3, "look at the disk")
     n3.check_values("lsm")
