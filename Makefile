@@ -207,6 +207,7 @@ deploy-checks: $(VENV)/.test
 	$(BIN)/python -m checks.deployment
 	$(BIN)/python -m checks.compose --installed
 	$(BIN)/python -m checks.chart --installed --tls --ipv6 --zones
+	$(BIN)/python -m checks.chart_zones
 
 vm-check: $(VENV)/.test
 	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-arm

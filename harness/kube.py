@@ -34,6 +34,7 @@ START_S = 240.0
 TICK_S = 1.0
 RESTART_S = 10.0  # the kubelet's first back-off
 ZONES = ("a", "b", "c")  # Each has one Node, and the pods of a StatefulSet go to them in turn.
+ZONE_LABEL = "topology.kubernetes.io/zone"
 CONTROLLERS = (
     "statefulset,deployment,replicaset,cronjob,job,disruption,serviceaccount,root-ca-cert-publisher,pvc-protection"
 )
@@ -87,10 +88,12 @@ class ControlPlane:
         wait_until_ready(lambda: self.ask("GET", "/readyz")[0] == 200, server, "kube-apiserver", START_S)
         options = {"kubeconfig": self._config, "root_ca_file": self.authority, "controllers": CONTROLLERS}
         self._start("kube-controller-manager", **options, secure_port=0, leader_elect="false")
-        for zone in ZONES:
-            self.call(
-                "POST", "/api/v1/nodes", {"metadata": {"name": zone, "labels": {"topology.kubernetes.io/zone": zone}}}
-            )
+
+    def start_scheduler(self) -> None:
+        """Starts the real scheduler, and the controller that binds claims to volumes. `Kubelet` works without them."""
+        options = {"kubeconfig": self._config, "secure_port": 0, "leader_elect": "false"}
+        self._start("kube-scheduler", **options)
+        self._start("kube-controller-manager", **options, controllers="persistentvolume-binder", log="volume-binder")
 
     def ask(self, method: str, path: str, body: object = None, token: str = "") -> tuple[int, bytes]:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -117,9 +120,9 @@ class ControlPlane:
         """Raises OSError until the server has made its certificate."""
         return ssl.create_default_context(cafile=self.authority)
 
-    def _start(self, program: str, **options: object) -> Process:
+    def _start(self, program: str, log: str = "", **options: object) -> Process:
         words = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
-        process = Process(["env", "-i", str(TOOLS / program), *words], self._site.logs / f"{program}.log")
+        process = Process(["env", "-i", str(TOOLS / program), *words], self._site.logs / f"{log or program}.log")
         self._site.stack.callback(process.popen.wait)
         self._site.stack.callback(process.popen.kill)
         return process
@@ -149,6 +152,8 @@ class Kubelet:
         self._numbers = count(1)
         self._unchecked = ssl.create_default_context()  # as the kubelet, it checks no certificate
         self._unchecked.check_hostname, self._unchecked.verify_mode = False, ssl.CERT_NONE
+        for zone in ZONES:
+            plane.call("POST", "/api/v1/nodes", {"metadata": {"name": zone, "labels": {ZONE_LABEL: zone}}})
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()

@@ -64,3 +64,59 @@ securityContext:
 {{- define "ringwise.value" -}}
 {{ ternary (toString .) (toJson .) (kindIs "string" .) }}
 {{- end }}
+
+{{/*
+The names of the pods that must be in different zones, as a list in JSON. It is empty if Helm cannot ask the cluster.
+
+The copies of a key go to different racks, however many pods each has. So one pod in each of three zones keeps the quorums.
+A rule that compared all pods would keep those of healthy zones pending while another zone has none.
+*/}}
+{{- define "ringwise.separatePods" -}}
+{{- $name := include "ringwise.name" . }}
+{{- $zones := .Values.zones }}
+{{- $wanted := int ($zones.min | default 3) }}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $pods := list }}
+{{- if $zones.separatePods }}
+  {{- range $zones.separatePods }}
+    {{- $pods = append $pods (printf "%s-%d" $name (int .)) }}
+  {{- end }}
+{{- else if $present }}
+  {{- $constraint := first ($present.spec.template.spec.topologySpreadConstraints | default (list dict)) }}
+  {{- range dig "labelSelector" "matchExpressions" list $constraint }}
+    {{- $pods = .values }}
+  {{- end }}
+  {{- if ne (len $pods) $wanted }}
+    {{- $pods = include "ringwise.podsThatCanBeSeparate" (list . $present.spec.replicas) | fromJsonArray }}
+    {{- $pods = slice $pods 0 (min $wanted (len $pods)) }}
+  {{- end }}
+{{- else if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}
+  {{- range until $wanted }}
+    {{- $pods = append $pods (printf "%s-%d" $name .) }}
+  {{- end }}
+{{- end }}
+{{- toJson $pods }}
+{{- end }}
+
+{{/* The first pod of each zone, and then the pods that no volume ties to a zone yet. It takes the context and the present replicas. */}}
+{{- define "ringwise.podsThatCanBeSeparate" -}}
+{{- $context := first . }}
+{{- $namespace := $context.Release.Namespace }}
+{{- $label := $context.Values.zones.label | default "topology.kubernetes.io/zone" }}
+{{- $taken := dict }}
+{{- $placed := list }}
+{{- $free := list }}
+{{- range until (int (max (last .) $context.Values.replicas)) }}
+  {{- $pod := printf "%s-%d" (include "ringwise.name" $context) . }}
+  {{- $zone := dig "metadata" "labels" $label "" (lookup "v1" "Pod" $namespace $pod) }}
+  {{- if not $zone }}
+    {{- if not (dig "spec" "volumeName" "" (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s" $pod))) }}
+      {{- $free = append $free $pod }}
+    {{- end }}
+  {{- else if not (hasKey $taken $zone) }}
+    {{- $_ := set $taken $zone true }}
+    {{- $placed = append $placed $pod }}
+  {{- end }}
+{{- end }}
+{{- toJson (concat $placed $free | default list) }}
+{{- end }}

@@ -29,6 +29,9 @@
 {{- if and (not (kindIs "invalid" $zones.min)) (lt $zonesMin 1) }}
 {{- fail "zones.min is a number from 1" }}
 {{- end }}
+{{- if not (regexMatch `^(null|\[("?\d+"?,?)*\])$` (toJson $zones.separatePods)) }}
+{{- fail "zones.separatePods is a list of the numbers of pods, such as [0, 1, 2]" }}
+{{- end }}
 {{- if and $zones.enabled (not $zonesMin) }}
 {{- /* A running cluster may have fewer zones, and its next rolling update would leave a pod pending. */}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
@@ -64,10 +67,19 @@ spec:
       affinity:
         podAntiAffinity:
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "ringwise.nodeLabels" . | fromYaml)) }}
+          {{- $preferred := list }}
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
           {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+          {{- $preferred = append $preferred (dict "weight" 100 "podAffinityTerm" $term) }}
+          {{- end }}
+          {{- if $zones.enabled }}
+          {{- /* The zone with the fewest pods gets the full score. Unlike that of a spread constraint, it outweighs free resources. */}}
+          {{- $inZone := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $term.labelSelector }}
+          {{- $preferred = append $preferred (dict "weight" 100 "podAffinityTerm" $inZone) }}
+          {{- end }}
+          {{- with $preferred }}
+          preferredDuringSchedulingIgnoredDuringExecution: {{ toJson . }}
           {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -76,7 +88,13 @@ spec:
           minDomains: {{ $zonesMin }}
           {{- end }}
           whenUnsatisfiable: {{ ternary "ScheduleAnyway" "DoNotSchedule" (not $zones.enabled) }}
-          labelSelector: {{ toJson $term.labelSelector }}
+          labelSelector:
+            matchLabels: {{ toJson $term.labelSelector.matchLabels }}
+            {{- if $zones.enabled }}
+            {{- with include "ringwise.separatePods" . | fromJsonArray }}
+            matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ toJson . }}}]
+            {{- end }}
+            {{- end }}
       {{- if $processes }}
       initContainers:
         # The directory of a single node becomes that of the first process. After a crash, the next start goes on.
