@@ -40,6 +40,7 @@ from ringwise.storage.engines.compression import Compressor, train
 from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
 from ringwise.storage.integrity.damage import Damage
+from ringwise.storage.volume import free_bytes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import Rows, end_key, occupied_ranges, walk_engine
 
@@ -223,7 +224,7 @@ class BtreeEngine:
         """
         db, pages = self._db, self._db.stat()
         used_bytes = (pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]) * pages["psize"]
-        has_room = shutil.disk_usage(self._path).free > 2 * used_bytes
+        has_room = free_bytes(self._path) > 2 * used_bytes
         if not has_room or self.file_bytes - used_bytes < max(used_bytes, SHRINK_BYTES_MIN):
             return
         with _writing(), TemporaryDirectory(prefix=_SMALLER, dir=self._path) as name:

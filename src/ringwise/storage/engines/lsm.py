@@ -69,6 +69,7 @@ from ringwise.storage.integrity.damage import Damage, damaged_tables, is_corrupt
 from ringwise.storage.integrity.manifest import check_manifest
 from ringwise.storage.integrity.salvage import ALL_SUMMARIES, Salvage
 from ringwise.storage.pages.reader import PageReader
+from ringwise.storage.volume import free_bytes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import Rows, end_key, occupied_ranges, walk_engine
 
@@ -397,7 +398,7 @@ class LsmEngine:
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
         """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""
-        if shutil.disk_usage(self._path).free < _REOPEN_BYTES:
+        if free_bytes(self._path) < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         with self._lock.exclusive():
             self._is_open, self._must_reopen, self._is_paused = False, True, pause
