@@ -89,7 +89,7 @@ check: lint
 	$(BIN)/pytest -q -n auto --no-header tests/test_house.py tests/wire tests/server
 
 test-programs:
-	@scripts/debian-packages redis-server redis-tools prometheus curl e2fsprogs iproute2 libfaketime
+	@scripts/debian-packages redis-server redis-tools prometheus curl e2fsprogs btrfs-progs iproute2 libfaketime
 	@scripts/install-redis
 
 # Otherwise every worker would compile all tests. The run that follows reports the errors of collection.

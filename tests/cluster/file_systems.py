@@ -13,7 +13,7 @@ import os
 import struct
 import subprocess
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -93,11 +93,28 @@ def file_system(directory: Path) -> Iterator[FileSystem]:
     (directory / "image").unlink()
 
 
-@contextmanager
-def memory_file_system(directory: Path, megabytes: int) -> Iterator[Path]:
+def memory_file_system(directory: Path, megabytes: int) -> AbstractContextManager[Path]:
     """Mounts a tmpfs of this size on a new directory, and gives the path by which other processes reach it."""
-    script = f"mkdir {directory}; mount -t tmpfs -o size={megabytes}m tmpfs {directory}"
-    with _held(["sh", "-c", f"exec unshare --mount sh -ec '{script}; echo held; cat'"]) as pid:
+    return _mounted(directory, f"mount -t tmpfs -o size={megabytes}m tmpfs {directory}")
+
+
+def ramfs(directory: Path) -> AbstractContextManager[Path]:
+    """Mounts a ramfs, which reports no blocks."""
+    return _mounted(directory, f"mount -t ramfs ramfs {directory}")
+
+
+def btrfs(directory: Path, megabytes: int, subvolumes: Iterable[str] = ()) -> AbstractContextManager[Path]:
+    """Mounts a btrfs with these subvolumes. Its metadata take 81 of the megabytes."""
+    image = f"{directory}.image"
+    steps = [f"truncate -s {megabytes}M {image}", f"mkfs.btrfs -q {image} >/dev/null"]
+    steps += [f"mount -o loop {image} {directory}", f"rm {image}"]
+    steps += [f"btrfs -q subvolume create {directory}/{name}" for name in subvolumes]
+    return _mounted(directory, "; ".join(steps))
+
+
+@contextmanager
+def _mounted(directory: Path, script: str) -> Iterator[Path]:
+    with _held(["sh", "-c", f"exec unshare --mount sh -ec 'mkdir {directory}; {script}; echo held; cat'"]) as pid:
         yield Path(f"/proc/{pid}/root{directory}")
 
 
@@ -114,5 +131,5 @@ def _held(command: list[str]) -> Iterator[int]:
     ) as process:
         assert process.stdout is not None
         if (line := process.stdout.readline().strip()) != "held":
-            pytest.skip(f"this needs root, loop devices and ext4: {line}")
+            pytest.skip(f"this needs root, loop devices and the file system: {line}")
         yield process.pid

@@ -36,7 +36,7 @@ def test_the_next_start_ends_a_move_that_a_crash_has_cut_short(tmp_path, monkeyp
 
 
 def test_a_refill_needs_as_much_free_space_as_the_old_data_take(tmp_path, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=50_000))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=50_000, total=10**6))
     with closing(OsDisk(tmp_path)) as disk:
         disk.replace("log", random.randbytes(100_000))
         assert not lacking_bytes([tmp_path])
@@ -47,7 +47,7 @@ def test_a_refill_needs_as_much_free_space_as_the_old_data_take(tmp_path, monkey
 
 
 def test_the_processes_of_a_machine_need_room_for_what_they_still_lack_together(tmp_path, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=150_000))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=150_000, total=10**6))
     first, second = directories = [tmp_path / "p1", tmp_path / "p2"]
     for directory in directories:
         with closing(OsDisk(directory)) as disk:

@@ -40,7 +40,6 @@ from ringwise.cli.restore_bucket import copy_bucket
 from ringwise.core.cluster.bucket_rules import find, is_label
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Member
 from ringwise.core.cluster.formats import Format
-from ringwise.runtime.disk_reserve import volume_of
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshot_name, write_manifest
 from ringwise.storage.backups.flushed import FlushNote
@@ -48,6 +47,7 @@ from ringwise.storage.backups.reader import EVERY_SLOT
 from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.errors import StorageError
 from ringwise.storage.integrity.contents import bucket_of
+from ringwise.storage.volume import free_bytes, volume_of
 
 NOT_KEPT = (
     "Nodes keep flushed data for --undo-minutes, unless their disks are low on space or the bucket has the engine memory. "
@@ -263,7 +263,7 @@ def _undo(
 
 def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Path) -> None:
     """Raises ClickException if the download would fail, or make a node on the same file system erase the flush."""
-    volume, free = volume_of(directory).decode(), shutil.disk_usage(directory).free
+    volume, free = volume_of(directory).decode(), free_bytes(directory)
     own = sum(each["bytes"] for each in staged) + max(each.size_bytes for each in flush.buckets)
     of_nodes = max((each["needed_free_bytes"] for each in staged if each["volume"] == volume), default=0)
     if staged and free < own + of_nodes:

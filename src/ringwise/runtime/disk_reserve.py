@@ -9,20 +9,19 @@ A measurement can be late, above all on a busy node. So all that was logged sinc
 from __future__ import annotations
 
 import asyncio
-import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 
-from ringwise.core.keyspace.full_disks import AMPLE, FullDisks, Space
-from ringwise.runtime.flushed_data import FlushedData
+from ringwise.core.keyspace.full_disks import FullDisks, Space
+from ringwise.runtime.flushed_data import FlushedData, lacks_room
 from ringwise.runtime.settings import MEBIBYTE
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store
+from ringwise.storage.volume import settle, volume_of
 
 BASE_BYTES = 8 * MEBIBYTE  # This is for the writes that are under way, the log of deletions, and the topology.
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
@@ -30,14 +29,6 @@ BYTES_PER_S = 500 * MEBIBYTE  # The room is taken to shrink so fast, because a w
 PAUSE_FACTOR = 10  # A pause is at least so many times the processor time of a measurement, which may list many files.
 STEP_SHARE = 1 / 16  # The disk is judged again when the log has grown by this share of the room.
 STEP_BYTES_MIN = 64 * 1024
-
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-
-
-def volume_of(path: Path) -> bytes:
-    """Returns a name of the file system that is the same in all containers of a machine, and differs on other machines."""
-    machine = _BOOT_ID.read_text().strip() if _BOOT_ID.exists() else socket.gethostname()
-    return f"{machine} {path.stat().st_dev}".encode()
 
 
 class _Measurement(NamedTuple):
@@ -84,11 +75,26 @@ class ReserveWatch:
         free, compaction, stored = self._disk.free_bytes(), engine.reserve_bytes, engine.table_bytes + log_bytes
         needed = flush_bytes + compaction
         shared = Space(free, BASE_BYTES + needed + neighbours.reserve_bytes, stored + neighbours.stored_bytes)
-        if shared.level(AMPLE) != AMPLE:  # Only then is it worth listing the files.
-            # A compaction that ends during the listing has given its part back instead.
-            needed = max(0, needed - max(engine.scratch_bytes(), self._disk.free_bytes() - free))
+        # The file system may not count the latest writes to the logs yet. Those of a neighbour are less than its reserve.
+        if lacks_room(shared, log_bytes + neighbours.reserve_bytes):
+            free, written = self._measure_exactly()
+            needed = max(0, needed - written)
         own = Space(free, BASE_BYTES + needed, stored)
         return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
+
+    def _measure_exactly(self) -> tuple[int, int]:
+        """Returns the free space, and the bytes that running flushes and compactions have already taken from it.
+
+        It lists the files and may wait for the disk, so it is only for a disk whose room is short.
+        """
+        engine, disk = self._engine, self._disk
+        free_before, tables_before = disk.free_bytes(), engine.table_bytes
+        written = engine.scratch_bytes()
+        settle(disk.path)
+        free = disk.free_bytes()
+        if engine.table_bytes != tables_before:  # A compaction that has ended meanwhile has given its part back.
+            written -= max(0, free - free_before)
+        return free, max(0, written)
 
     def _measured(self, result: _Measurement | BaseException) -> None:
         if self._is_stopped:

@@ -149,7 +149,7 @@ class FlushedData:
     def measured(self, space: Space, *, is_outdated: bool = False) -> None:
         """Erases what is too old. Before the disk is low on space (S12), it also erases the oldest snapshot."""
         self._space, now_ms = space, _wall_ms()
-        self._lacks_room = _lacks_room(space, 0)
+        self._lacks_room = lacks_room(space, 0)
         self._forget([note.epoch for note in self.notes.values() if note.wall_ms + self._keep_ms <= now_ms])
         if self._lacks_room and not (self._removals or is_outdated) and (self.notes or self._store.held):
             oldest = self._saved[min(self._saved)] if self._saved else None
@@ -282,7 +282,7 @@ class FlushedData:
         engine, space = self._engine, self._space
         # The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time.
         copied = engine.btree.file_bytes * space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
-        if sum(note.size_bytes for note in notes) > self._store.live_bytes and not _lacks_room(space, copied):
+        if sum(note.size_bytes for note in notes) > self._store.live_bytes and not lacks_room(space, copied):
             await self._run(await self._run(partial(engine.begin_snapshot, snapshot), after_flush=True))
         else:
             votes = await self._run(partial(vote_rows, engine), after_flush=True)
@@ -303,7 +303,7 @@ class FlushedData:
         return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)
 
 
-def _lacks_room(space: Space, more_bytes: int) -> bool:
+def lacks_room(space: Space, more_bytes: int) -> bool:
     """Returns whether the disk would be nearly low on space with so many more bytes."""
     return space.free_bytes - more_bytes < _needed_free_bytes(space)
 

@@ -26,7 +26,6 @@ from ringwise.core.node import Node
 from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.core.store.counts import total
 from ringwise.runtime import log
-from ringwise.runtime.disk_reserve import volume_of
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.last_backups import read_last_backups, write_last_backups
 from ringwise.runtime.worker import ThreadWorker, result_of
@@ -48,6 +47,7 @@ from ringwise.storage.identity import TOPOLOGY_FILE
 from ringwise.storage.integrity.verification import Verification, open_to_read
 from ringwise.storage.reclaim import slots_of_a_job
 from ringwise.storage.store import Store
+from ringwise.storage.volume import volume_of
 
 T = TypeVar("T")
 

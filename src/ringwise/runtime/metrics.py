@@ -150,12 +150,12 @@ TEXTS = {
     "ringwise_slots_without_tree": "Slots whose Merkle trees and counts the scrub has to make anew. Repair waits for them.",
     "ringwise_flush_pressure_ratio": "How full the memtable is. A flush is due at 1, and above 2 the node refuses writes.",
     "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
-    "ringwise_disk_free_bytes": "Free space of the file system with the data directory.",
+    "ringwise_disk_free_bytes": "Free space of the file system with the data directory, if it reports a size.",
     "ringwise_disk_reserve_bytes": (
         "Free space that the members on this file system need for flushes and compactions. With less, the disk counts as full."
     ),
     "ringwise_growth_refused": "1 while this node refuses writes that add data because disks are full, else 0.",
-    "ringwise_disk_size_bytes": "Size of the file system with the data directory.",
+    "ringwise_disk_size_bytes": "Size of the file system with the data directory, if it reports one.",
     "ringwise_log_lines_dropped_total": "Log lines that were dropped because the reader of stderr had stalled or ended.",
     "process_cpu_seconds_total": "Processor time of the process, user and system.",
     "process_start_time_seconds": "When the node was started, in seconds since 1970.",
@@ -339,10 +339,8 @@ class NodeMetrics(Collector):
             "ringwise_slots_without_tree": backlog.unknown.count(1, 0, self.node.topology.slots),
             "ringwise_flush_pressure_ratio": store.pressure,
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
-            "ringwise_disk_free_bytes": disk.free,
             "ringwise_disk_reserve_bytes": self.node.disks.space.reserve_bytes,
             "ringwise_growth_refused": any(bucket.lacks_disk for bucket in self.node.quotas.full),
-            "ringwise_disk_size_bytes": disk.total,
             "ringwise_log_lines_dropped_total": log.dropped_lines(),
             # These have the names that all Prometheus client libraries use. The collector of Python's library would list each
             # open file, and so hold the event loop for 15 ms if there are 10,000 connections.
@@ -350,6 +348,9 @@ class NodeMetrics(Collector):
             "process_start_time_seconds": self.node.started_ms / 1000,
             "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         }
+        if disk.total:  # Otherwise the size is unknown, and zeros would raise the alerts on full disks.
+            values["ringwise_disk_free_bytes"] = disk.free
+            values["ringwise_disk_size_bytes"] = disk.total
         with suppress(OSError):  # These are left out on other systems than Linux, and while no descriptor is free.
             # Before Linux 6.2, the size of this directory is 0, and each file has to be listed.
             values["process_open_fds"] = _OPEN_FILES.stat().st_size or sum(1 for _ in _OPEN_FILES.iterdir())

@@ -24,6 +24,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
+from ringwise.storage import volume
 from ringwise.storage.errors import DirectoryInUse, DirectoryUnusable
 
 SLOW_SYNC_S = 3.0
@@ -134,9 +135,8 @@ class OsDisk:
         return b"%d %d" % (status.st_ino, status.st_ctime_ns)
 
     def free_bytes(self) -> int:
-        """Free space for this process, as the file system reports it."""
-        status = os.fstatvfs(self._directory)
-        return status.f_bavail * status.f_frsize
+        """Returns the free space for this process. A file system of unknown size counts as unlimited."""
+        return volume.free_bytes(self.path)
 
     def close(self) -> None:
         """Unlock the directory. The end of the process unlocks it, too."""

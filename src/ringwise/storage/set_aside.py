@@ -9,7 +9,6 @@ cut short.
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from ringwise.storage.disk import LOCK, OsDisk, sync_path
 from ringwise.storage.identity import summary_of
+from ringwise.storage.volume import free_bytes
 
 PREFIX, _MOVING = "set-aside-", ".moving"
 _STAYING = LOCK, "lost+found"
@@ -63,7 +63,7 @@ def lacking_bytes(directories: Sequence[Path]) -> int:
         if (folder := last_set_aside(directory)) is not None:
             present = (each for each in directory.iterdir() if not each.name.startswith(PREFIX))
             missing += max(0, _size_bytes(folder) - sum(map(_size_bytes, present)))
-    return max(0, missing - shutil.disk_usage(directories[0]).free)
+    return max(0, missing - free_bytes(directories[0]))
 
 
 def _size_bytes(path: Path) -> int:
