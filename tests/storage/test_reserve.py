@@ -12,6 +12,7 @@ from ringwise.sim.engine import ModelEngine
 from ringwise.storage.engines import btree
 from ringwise.storage.engines.btree import BtreeEngine
 from ringwise.storage.engines.engines import Engines
+from ringwise.storage.memtable.purge import PAUSE_MS
 from ringwise.storage.reclaim import LOW_LOOK_MS
 from ringwise.storage.store import StoreConfig
 
@@ -65,6 +66,27 @@ def test_a_full_disk_is_compacted_after_few_removals_if_the_result_fits(machine,
     assert len(passes) == 1, "it lacks 2 MB"
     make_room(machine, -1, level=FULL, compaction_bytes=9 * MEGABYTE)
     assert len(passes) == 2
+
+
+def test_a_compaction_that_has_failed_is_repeated_when_it_fits_and_that_ends_the_condition(machine, monkeypatch):
+    passes = []
+
+    def reclaim(_engine, first, _end):
+        passes.append(first)
+        if len(passes) == 1:
+            raise OSError("the disk is full")
+
+    monkeypatch.setattr(ModelEngine, "reclaim", reclaim)
+    make_room(machine, 0)
+    make_room(machine, -1, level=FULL)
+    make_room(machine, 100 * MEGABYTE)
+    assert len(passes) == 1, "it pauses"
+    machine.time_ms += PAUSE_MS
+    make_room(machine, -1, level=FULL, compaction_bytes=10 * MEGABYTE)
+    assert len(passes) == 1 and [each.name for each in machine.conditions.all()] == ["space_kept"]
+    for _ in range(2):
+        make_room(machine, 100 * MEGABYTE, compaction_bytes=10 * MEGABYTE)
+        assert len(passes) == 2 and not machine.conditions.all()
 
 
 def test_the_reserve_follows_the_files_and_not_the_limit_of_the_memtable(tmp_path):

@@ -9,6 +9,8 @@ What large collections have lost counts, too. Their pages take two flushes: one 
 
 A disk that is low on space cannot wait for a quarter (S12). There, a pass begins when the space that it may give back is as
 large as the room that is left. That includes all growth of the files since the last pass, which may be overwritten values.
+
+A pass that has failed is repeated on any disk, after a pause and as soon as its result fits.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from functools import partial
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.memtable.purge import PAUSE_MS, PAUSE_MS_MAX
 from ringwise.storage.pages.free_list import FreeList
 
 LOOK_MS = 15_000.0  # between two looks at the disk use
@@ -44,12 +47,17 @@ class SpaceReclaimer:
         free_list: FreeList,
         clock_ms: Callable[[], float],
         on_failed: Callable[[BaseException], None],
+        on_succeeded: Callable[[], None],
     ) -> None:
         self._engine = engine
         self._worker = worker
         self._free_list = free_list
         self._clock_ms = clock_ms
         self._on_failed = on_failed
+        self._on_succeeded = on_succeeded
+        self.has_failed = False  # A job of the latest pass has failed.
+        self._pause_ms = PAUSE_MS  # It doubles with each pass that fails, as that of a purge does.
+        self._unreclaimed_bytes = 0  # Passes have begun for so many removed bytes since the last one that succeeded.
         self._rows_before = self._bytes_before = 0  # that were removed before the last start
         self._look_ms = clock_ms() + LOOK_MS
         self._next_slot = ALL_SLOTS
@@ -70,7 +78,7 @@ class SpaceReclaimer:
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
     def is_urgent(self, removed_rows: int, removed_bytes: int, room_bytes: int, missing_bytes: int) -> bool:
-        """Works as `is_due`, for a disk that is low on space.
+        """Works as `is_due`, for a disk that is low on space, and after a pass that has failed.
 
         `room_bytes` is 0 if it is full. It lacks `missing_bytes` to rewrite its files as they are.
         """
@@ -78,8 +86,10 @@ class SpaceReclaimer:
             return False
         self._low_look_ms = self._clock_ms() + LOW_LOOK_MS
         size = removed_bytes - self._bytes_before + self._free_list.unused_bytes(self._clock_ms())
-        if size < missing_bytes:  # The pass would fill the disk, and stop the log.
+        if size + self._unreclaimed_bytes < missing_bytes:  # The pass would fill the disk, and stop the log.
             return False
+        if self.has_failed:
+            return True
         grown = max(0, self._engine.table_bytes - self._table_bytes_after)
         has_lost_rows = removed_rows - self._rows_before > LOW_ROWS_SHARE * self._engine.count()
         return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
@@ -87,6 +97,8 @@ class SpaceReclaimer:
     def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
         """The flush of so many removals has ended. One that has failed has a condition of its own."""
         if error is None:
+            self.has_failed = False
+            self._unreclaimed_bytes += removed_bytes - self._bytes_before
             self._rows_before, self._bytes_before, self._next_slot = removed_rows, removed_bytes, 0
             self._began_ms = self._clock_ms()
 
@@ -104,9 +116,20 @@ class SpaceReclaimer:
 
     def _done(self, error: BaseException | None) -> None:
         self._working = False
-        if self._next_slot >= ALL_SLOTS:
-            self._look_ms = self._clock_ms() + max(LOOK_MS, 1000 * self._engine.table_bytes / REWRITTEN_BYTES_PER_S)
-            self._low_look_ms = self._clock_ms() + max(LOW_LOOK_MS, self._clock_ms() - self._began_ms)
-            self._table_bytes_after = self._engine.table_bytes
         if error is not None:
+            self.has_failed = True
             self._on_failed(error)
+        if self._next_slot >= ALL_SLOTS:
+            self._end_pass()
+
+    def _end_pass(self) -> None:
+        now_ms = self._clock_ms()
+        self._look_ms = now_ms + max(LOOK_MS, 1000 * self._engine.table_bytes / REWRITTEN_BYTES_PER_S)
+        self._low_look_ms = now_ms + max(LOW_LOOK_MS, now_ms - self._began_ms)
+        self._table_bytes_after = self._engine.table_bytes
+        if self.has_failed:
+            self._low_look_ms += self._pause_ms
+            self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
+        else:
+            self._pause_ms, self._unreclaimed_bytes = PAUSE_MS, 0
+            self._on_succeeded()

@@ -156,7 +156,9 @@ class Store(Records, StoreLog):
         self._staged_bytes = 0  # of their pages. They hurry the flush, but one alone holds no writer back
         replayed = Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
-        self._reclaimer = SpaceReclaimer(engine, worker, self._free_list, clock_ms, self._space_kept)
+        self._reclaimer = SpaceReclaimer(
+            engine, worker, self._free_list, clock_ms, self._space_kept, self._space_returned
+        )
 
         engine.pages.loop_thread = get_ident()
         self._unpurged = engine.pages.unpurged
@@ -387,7 +389,8 @@ class Store(Records, StoreLog):
         removed, missing_bytes = (self._removed, self._summaries.shrunk_bytes), compaction_bytes - space.free_bytes
         unflushed_max = max(UNFLUSHED_ROOM_SHARE * space.room_bytes, UNFLUSHED_RESERVE_SHARE * space.reserve_bytes)
         room_bytes = 0 if level == FULL else space.room_bytes
-        if level != AMPLE and self._purge is None and self._reclaimer.is_urgent(*removed, room_bytes, missing_bytes):
+        is_pressing = level != AMPLE or self._reclaimer.has_failed
+        if is_pressing and self._purge is None and self._reclaimer.is_urgent(*removed, room_bytes, missing_bytes):
             self._begin_reclaiming()
         elif max(self.log_bytes, self.flush_bytes) > unflushed_max:
             self.end_segment()
@@ -732,9 +735,12 @@ class Store(Records, StoreLog):
         self.conditions.set(
             "space_kept",
             f"the space of removed records cannot be given back: {error}",
-            "free some space, or repair the disk; a FLUSHDB or FLUSHALL is tried again by itself, "
-            "otherwise start this node again",
+            "free some space, or repair the disk; it is tried again by itself",
         )
+
+    def _space_returned(self) -> None:
+        if self._purge is None:  # Otherwise the failure may be that of the purge, whose end clears the condition.
+            self.conditions.clear("space_kept")
 
 
 def _record_count(chunk: bytes) -> int:
