@@ -1,11 +1,17 @@
 """Writes count against the room of a disk before a measurement has seen them (S12)."""
 
 import asyncio
+import shutil
+import subprocess
+from contextlib import closing
 
 import pytest
 import redis.asyncio
+from tests.cluster.file_systems import btrfs
 from tests.runtime.own_node import own_node
 
+from ringwise.core.status_conditions import Conditions
+from ringwise.runtime.disk_faults import RESERVE_BYTES, DiskWatch
 from ringwise.runtime.disk_reserve import BASE_BYTES, ReserveWatch
 from ringwise.runtime.settings import MEBIBYTE
 from ringwise.storage.disk import OsDisk
@@ -42,3 +48,16 @@ def test_a_writer_cannot_outrun_a_measurement_that_is_late(tmp_path, monkeypatch
                     submit(late.pop())
 
     asyncio.run(scenario())
+
+
+def test_btrfs_gets_half_of_the_spare_file_back_when_a_purge_has_failed(tmp_path):
+    def free_bytes(path):
+        subprocess.run(["sync", "--file-system", path], check=True)
+        return shutil.disk_usage(path).free
+
+    with btrfs(tmp_path / "disk", 200) as path, closing(OsDisk(path)) as disk:
+        watch = DiskWatch(disk, None, Conditions())
+        watch._reserve_set(watch._set_reserve(RESERVE_BYTES))
+        before = free_bytes(path)
+        watch._set_reserve(RESERVE_BYTES // 2)
+        assert free_bytes(path) - before == RESERVE_BYTES // 2

@@ -119,7 +119,8 @@ class DiskWatch:
         else:
             with file.open("wb") as stream:
                 if hasattr(os, "posix_fallocate"):  # not on macOS
-                    os.posix_fallocate(stream.fileno(), 0, wanted)
+                    for start in range(0, wanted, RESERVE_BYTES // 2):  # btrfs frees only a whole allocation.
+                        os.posix_fallocate(stream.fileno(), start, RESERVE_BYTES // 2)
                 else:
                     stream.write(bytes(wanted))
         return wanted
