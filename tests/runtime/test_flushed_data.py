@@ -1,6 +1,7 @@
 """A node saves the rows of a flush before it purges them, and erases them in time (S13). The store and its files are real."""
 
 import asyncio
+import random
 from contextlib import asynccontextmanager, closing
 
 import pytest
@@ -204,3 +205,23 @@ def test_an_erasure_fails_until_its_files_are_gone(running, monkeypatch):
             assert not any(site.directory.iterdir())
 
     asyncio.run(scene())
+
+
+@pytest.mark.parametrize(("minutes", "buckets", "is_noted"), [(360, 1, False), (360, 2, True), (0, 2, False)])
+def test_a_note_tells_that_the_copy_of_a_bucket_would_not_fit(running, minutes, buckets, is_noted):
+    """A bucket that is all of the data is kept by links. One of two equal buckets needs half of the stored bytes."""
+    short = Space(free_bytes=3 * 10**8, reserve_bytes=10**7, stored_bytes=10**9)
+
+    async def scenario():
+        async with running(minutes=minutes) as site:
+            for number in range(buckets):
+                site.write(b"k", site.document.bucket(number), random.randbytes(100_000))
+            saved = []
+            site.store.checkpoint(lambda: None, saved.append)
+            await site.until(lambda: saved and sum(site.store.settled_bytes().values()) > 100_000 * buckets)
+            site.flushed.measured(short)
+            assert bool(site.store.conditions.notes) == is_noted and not site.store.conditions.all()
+            site.flushed.measured(AMPLE)
+            assert not site.store.conditions.notes
+
+    asyncio.run(scenario())

@@ -25,7 +25,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.formats import SNAPSHOT_FORMAT
-from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.keys import BucketIncarnation, is_memory_row
 from ringwise.core.errors import Refused
 from ringwise.core.keyspace.full_disks import Space
 from ringwise.runtime import log
@@ -56,6 +56,10 @@ STEP_PAUSE_S = 0.002  # It leaves the interpreter lock to the event loop while r
 POLL_S = 0.02
 SYNC_AFTER_MS = 1_000  # Most notes of a test suite are gone by then, and need no sync.
 MARGIN_BYTES = 32 * MEBIBYTE  # The room may shrink by so much between two measurements.
+LACKS_ROOM_NOTE = (
+    "the disk has too little room to keep a flushed or dropped bucket, so 'ringwise undo' may restore nothing: "
+    "back up before a flush, or enlarge the disk"
+)
 
 
 class FlushedData:
@@ -150,6 +154,7 @@ class FlushedData:
         """Erases what is too old. Before the disk is low on space (S12), it also erases the oldest snapshot."""
         self._space, now_ms = space, _wall_ms()
         self._lacks_room = lacks_room(space, 0)
+        self._warn_of_next_flush()
         self._forget([note.epoch for note in self.notes.values() if note.wall_ms + self._keep_ms <= now_ms])
         if self._lacks_room and not (self._removals or is_outdated) and (self.notes or self._store.held):
             oldest = self._saved[min(self._saved)] if self._saved else None
@@ -203,6 +208,36 @@ class FlushedData:
         for path in sorted(self._unremoved):
             await self._run(partial(self._delete, path))
         return count
+
+    def _warn_of_next_flush(self) -> None:
+        """Gives `status` a note while the flush of some bucket would leave too little room to keep it."""
+        if self._keep_ms and not self._has_room_for_any_flush():
+            self._store.conditions.set_note("undo_lacks_room", LACKS_ROOM_NOTE)
+        else:
+            self._store.conditions.clear_note("undo_lacks_room")
+
+    def _has_room_for_any_flush(self) -> bool:
+        """A snapshot needs room to copy the flushed rows or to rewrite the others, whichever are fewer.
+
+        Before that, the memtable is flushed, and its rows are on the disk twice until the log is cut. The other members on
+        this file system do all of that at the same time.
+        """
+        space, log_bytes = self._space, self._store.log_bytes
+        logs_bytes = log_bytes * space.stored_bytes // max(1, self._engine.table_bytes + log_bytes)
+        fixed_bytes = self._btree_copy_bytes() + min(
+            logs_bytes, space.reserve_bytes
+        )  # The reserve covers all memtables.
+        if not lacks_room(space, fixed_bytes + space.stored_bytes // 2):
+            return True
+        sizes = [size for prefix, size in self._store.settled_bytes().items() if not is_memory_row(prefix)]
+        total = sum(sizes)
+        share = max((min(size, total - size) for size in sizes), default=0) / max(1, total)
+        return not lacks_room(space, fixed_bytes + ceil(share * space.stored_bytes))
+
+    def _btree_copy_bytes(self) -> int:
+        """The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time."""
+        engine = self._engine
+        return engine.btree.file_bytes * self._space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
 
     def _held(self) -> list[FlushNote]:
         return [note for note in self.notes.values() if note.epoch not in self._saved]
@@ -279,9 +314,7 @@ class FlushedData:
 
     async def _write_snapshot(self, notes: list[FlushNote], snapshot: Path) -> bool:
         """Returns False if all of these notes were erased meanwhile."""
-        engine, space = self._engine, self._space
-        # The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time.
-        copied = engine.btree.file_bytes * space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
+        engine, space, copied = self._engine, self._space, self._btree_copy_bytes()
         if sum(note.size_bytes for note in notes) > self._store.live_bytes and not lacks_room(space, copied):
             await self._run(await self._run(partial(engine.begin_snapshot, snapshot), after_flush=True))
         else:

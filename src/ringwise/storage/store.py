@@ -262,6 +262,11 @@ class Store(Records, StoreLog):
         """Returns about the size of the records of all buckets."""
         return sum(size for _, size in self.sizes_of(self._summaries.live).values())
 
+    def settled_bytes(self) -> dict[bytes, int]:
+        """Returns the sizes of the live incarnations without the latest writes. Unlike `sizes_of`, it is always quick."""
+        counts = {prefix: self._summaries.counts(prefix, b"") for prefix in self._summaries.live}
+        return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
+
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
         exception, or that of the flush."""
