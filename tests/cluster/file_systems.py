@@ -104,10 +104,10 @@ def ramfs(directory: Path) -> AbstractContextManager[Path]:
 
 
 def btrfs(directory: Path, megabytes: int, subvolumes: Iterable[str] = ()) -> AbstractContextManager[Path]:
-    """Mounts a btrfs with these subvolumes. Its metadata take 81 of the megabytes."""
+    """Mounts a btrfs with these subvolumes. Its metadata take 81 of the megabytes, and it seldom commits by itself."""
     image = f"{directory}.image"
     steps = [f"truncate -s {megabytes}M {image}", f"mkfs.btrfs -q {image} >/dev/null"]
-    steps += [f"mount -o loop {image} {directory}", f"rm {image}"]
+    steps += [f"mount -o loop,commit=300 {image} {directory}", f"rm {image}"]
     steps += [f"btrfs -q subvolume create {directory}/{name}" for name in subvolumes]
     return _mounted(directory, "; ".join(steps))
 

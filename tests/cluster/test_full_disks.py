@@ -22,7 +22,7 @@ from redis.retry import Retry
 from tests.cluster.served import Machine
 
 from .conftest import PATIENCE_S, RINGWISE, until
-from .file_systems import MEBIBYTE, memory_file_system
+from .file_systems import MEBIBYTE, btrfs, memory_file_system, ramfs
 
 ENGINES = ("lsm", "btree")
 DISK_MB = 32
@@ -210,6 +210,63 @@ def test_full_disks_refuse_growth_until_keys_are_deleted(site: Site, engine: str
     until(lambda: not site.write_batch() and site.reports_refusal(), "all reports to name the refusal")
     site.write_again(site.remove_half("DEL") // 4)
     site.check()
+
+
+def test_a_file_system_without_a_size_takes_writes_and_keeps_flushes(site: Site) -> None:
+    site.add(site.stack.enter_context(ramfs(site.directory / "disk")))
+    node = site.nodes[0]
+    until(lambda: site.ask("SET", "k", "v", bucket="0") is True, "the first write", 5)
+    site.ask("FLUSHDB", bucket="0")
+    assert site.ringwise("undo", "--yes").returncode == 0 and site.ask("GET", "k", bucket="0") == b"v"
+    assert "ringwise_disk_free_bytes" not in http(node, "GET", "/metrics")[1], "a zero would raise an alert"
+
+
+@pytest.mark.parametrize("engine", ["lsm", pytest.param("btree", marks=long)])
+def test_btrfs_refuses_growth_while_it_can_still_flush(site: Site, engine: str) -> None:
+    site.add(site.stack.enter_context(btrfs(site.directory / "disk", 240)))
+    site.create(engine)
+    site.value_bytes = 100_000
+    site.fill()
+    site.write_again(site.remove_half("DEL") // 4)
+    site.check()
+
+
+def test_members_on_subvolumes_add_up_their_reserves_and_see_space_return(site: Site) -> None:
+    """The free space is more than one reserve, and less than two."""
+    disk = site.stack.enter_context(btrfs(site.directory / "disk", 160, subvolumes=("n1", "n2")))
+    site.add(disk, "--expect", "2")
+    site.add(disk)
+    site.create("lsm")
+    subprocess.run(["sync", "--file-system", disk], check=True)
+    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(disk).free - 12 * MEBIBYTE), disk / "filler"], check=True)
+    until(lambda: not site.serves("SET", "k", "v"), "the refusal")
+    assert "growth_refused" in site.conditions(0)
+    (disk / "filler").unlink()
+    until(lambda: site.serves("SET", "k", "v"), "the space to count as free")
+
+
+def test_status_says_beforehand_that_a_flush_would_not_be_kept(site: Site) -> None:
+    """The disk of n3 is as short as that of n2, but its operator has turned undo off."""
+
+    def status() -> str:
+        done = site.ringwise("status")
+        return done.stdout if done.returncode == 0 else ""
+
+    disks = []
+    for options in ("--expect", "3"), (), ("--undo-minutes", "0"):
+        disks.append(site.disk(100))
+        site.add(disks[-1], *options)
+    site.create("lsm")
+    assert site.write_batch()
+    until(status, "status to be content")
+    assert "undo" not in site.ringwise("status").stdout
+    for disk in reversed(disks[1:]):
+        (disk / "filler").write_bytes(bytes(64 * MEBIBYTE))
+    until(lambda: "note: n2: the disk has too little room to keep a flushed" in status(), "the note")
+    site.ask("FLUSHDB")
+    until(lambda: "flush_not_kept" in site.nodes[1].log.read_text(), "n2 to do as it has said")
+    (disks[1] / "filler").unlink()
+    until(lambda: (text := status()) and "undo" not in text, "the note to go")
 
 
 def test_flushed_data_give_way_before_any_write_is_refused(site: Site) -> None:
