@@ -217,16 +217,13 @@ class FlushedData:
             self._store.conditions.clear_note("undo_lacks_room")
 
     def _has_room_for_any_flush(self) -> bool:
-        """A snapshot needs room to copy the flushed rows or to rewrite the others, whichever are fewer.
+        """Estimates whether the snapshot of any bucket would fit, if all members on this file system made one.
 
-        Before that, the memtable is flushed, and its rows are on the disk twice until the log is cut. The other members on
-        this file system do all of that at the same time.
+        A snapshot needs room to copy the flushed rows or to rewrite the others, whichever are fewer. It may also take the
+        reserve once more, because the files that it links stay after a running compaction has replaced them.
         """
-        space, log_bytes = self._space, self._store.log_bytes
-        logs_bytes = log_bytes * space.stored_bytes // max(1, self._engine.table_bytes + log_bytes)
-        fixed_bytes = self._btree_copy_bytes() + min(
-            logs_bytes, space.reserve_bytes
-        )  # The reserve covers all memtables.
+        space = self._space
+        fixed_bytes = max(space.reserve_bytes, self._btree_copy_bytes())
         if not lacks_room(space, fixed_bytes + space.stored_bytes // 2):
             return True
         sizes = [size for prefix, size in self._store.settled_bytes().items() if not is_memory_row(prefix)]
