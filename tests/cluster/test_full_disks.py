@@ -215,13 +215,14 @@ def test_full_disks_refuse_growth_until_keys_are_deleted(site: Site, engine: str
 def test_a_file_system_without_a_size_takes_writes_and_keeps_flushes(site: Site) -> None:
     site.add(site.stack.enter_context(ramfs(site.directory / "disk")))
     node = site.nodes[0]
-    until(lambda: site.ask("SET", "k", "v", bucket="0") is True, "the first write", 5)
+    until(lambda: site.ask("SET", "k", "v", bucket="0") is True, "the first write")
     site.ask("FLUSHDB", bucket="0")
     assert site.ringwise("undo", "--yes").returncode == 0 and site.ask("GET", "k", bucket="0") == b"v"
     assert "ringwise_disk_free_bytes" not in http(node, "GET", "/metrics")[1], "a zero would raise an alert"
 
 
-@pytest.mark.parametrize("engine", ["lsm", pytest.param("btree", marks=long)])
+@pytest.mark.parametrize("engine", ENGINES)
+@long
 def test_btrfs_refuses_growth_while_it_can_still_flush(site: Site, engine: str) -> None:
     site.add(site.stack.enter_context(btrfs(site.directory / "disk", 240)))
     site.create(engine)

@@ -61,3 +61,22 @@ def test_btrfs_gets_half_of_the_spare_file_back_when_a_purge_has_failed(tmp_path
         before = free_bytes(path)
         watch._set_reserve(RESERVE_BYTES // 2)
         assert free_bytes(path) - before == RESERVE_BYTES // 2
+
+
+def test_writes_that_btrfs_does_not_count_yet_take_room(tmp_path):
+    """The kernel writes them back after 30 seconds. A log and a flush that are under way are such writes."""
+
+    async def scenario(path):
+        async with own_node(path) as settings, redis.asyncio.Redis(port=settings.port) as client:
+            assert await client.set("k", "v")
+            (path / "unsynced").write_bytes(bytes(28 * MEBIBYTE))
+            async with asyncio.timeout(15):
+                while "condition_disk_full" not in await client.info("ringwise"):
+                    await asyncio.sleep(0.02)
+
+    with btrfs(tmp_path / "disk", 200) as path:
+        subprocess.run(
+            ["fallocate", "-l", str(shutil.disk_usage(path).free - 34 * MEBIBYTE), path / "filler"], check=True
+        )
+        subprocess.run(["sync", "--file-system", path], check=True)
+        asyncio.run(scenario(path))
