@@ -25,7 +25,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.formats import SNAPSHOT_FORMAT
-from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.keys import BucketIncarnation, is_memory_row
 from ringwise.core.errors import Refused
 from ringwise.core.keyspace.full_disks import Space
 from ringwise.runtime import log
@@ -56,6 +56,10 @@ STEP_PAUSE_S = 0.002  # It leaves the interpreter lock to the event loop while r
 POLL_S = 0.02
 SYNC_AFTER_MS = 1_000  # Most notes of a test suite are gone by then, and need no sync.
 MARGIN_BYTES = 32 * MEBIBYTE  # The room may shrink by so much between two measurements.
+LACKS_ROOM_NOTE = (
+    "the disk has too little room to keep a flushed or dropped bucket, so 'ringwise undo' may restore nothing: "
+    "back up before a flush, or enlarge the disk"
+)
 
 
 class FlushedData:
@@ -149,7 +153,8 @@ class FlushedData:
     def measured(self, space: Space, *, is_outdated: bool = False) -> None:
         """Erases what is too old. Before the disk is low on space (S12), it also erases the oldest snapshot."""
         self._space, now_ms = space, _wall_ms()
-        self._lacks_room = _lacks_room(space, 0)
+        self._lacks_room = lacks_room(space, 0)
+        self._warn_of_next_flush()
         self._forget([note.epoch for note in self.notes.values() if note.wall_ms + self._keep_ms <= now_ms])
         if self._lacks_room and not (self._removals or is_outdated) and (self.notes or self._store.held):
             oldest = self._saved[min(self._saved)] if self._saved else None
@@ -203,6 +208,33 @@ class FlushedData:
         for path in sorted(self._unremoved):
             await self._run(partial(self._delete, path))
         return count
+
+    def _warn_of_next_flush(self) -> None:
+        """Gives `status` a note while the flush of some bucket would leave too little room to keep it."""
+        if self._keep_ms and not self._has_room_for_any_flush():
+            self._store.conditions.set_note("undo_lacks_room", LACKS_ROOM_NOTE)
+        else:
+            self._store.conditions.clear_note("undo_lacks_room")
+
+    def _has_room_for_any_flush(self) -> bool:
+        """Estimates whether the snapshot of any bucket would fit, if all members on this file system made one.
+
+        A snapshot needs room to copy the flushed rows or to rewrite the others, whichever are fewer. It may also take the
+        reserve once more, because the files that it links stay after a running compaction has replaced them.
+        """
+        space = self._space
+        fixed_bytes = max(space.reserve_bytes, self._btree_copy_bytes())
+        if not lacks_room(space, fixed_bytes + space.stored_bytes // 2):
+            return True
+        sizes = [size for prefix, size in self._store.settled_bytes().items() if not is_memory_row(prefix)]
+        total = sum(sizes)
+        share = max((min(size, total - size) for size in sizes), default=0) / max(1, total)
+        return not lacks_room(space, fixed_bytes + ceil(share * space.stored_bytes))
+
+    def _btree_copy_bytes(self) -> int:
+        """The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time."""
+        engine = self._engine
+        return engine.btree.file_bytes * self._space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
 
     def _held(self) -> list[FlushNote]:
         return [note for note in self.notes.values() if note.epoch not in self._saved]
@@ -279,10 +311,8 @@ class FlushedData:
 
     async def _write_snapshot(self, notes: list[FlushNote], snapshot: Path) -> bool:
         """Returns False if all of these notes were erased meanwhile."""
-        engine, space = self._engine, self._space
-        # The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time.
-        copied = engine.btree.file_bytes * space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
-        if sum(note.size_bytes for note in notes) > self._store.live_bytes and not _lacks_room(space, copied):
+        engine, space, copied = self._engine, self._space, self._btree_copy_bytes()
+        if sum(note.size_bytes for note in notes) > self._store.live_bytes and not lacks_room(space, copied):
             await self._run(await self._run(partial(engine.begin_snapshot, snapshot), after_flush=True))
         else:
             votes = await self._run(partial(vote_rows, engine), after_flush=True)
@@ -303,7 +333,7 @@ class FlushedData:
         return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)
 
 
-def _lacks_room(space: Space, more_bytes: int) -> bool:
+def lacks_room(space: Space, more_bytes: int) -> bool:
     """Returns whether the disk would be nearly low on space with so many more bytes."""
     return space.free_bytes - more_bytes < _needed_free_bytes(space)
 

@@ -81,6 +81,7 @@ from ringwise.storage.integrity.damage import Damage, damaged_tables, is_corrupt
 from ringwise.storage.integrity.manifest import check_manifest
 from ringwise.storage.integrity.salvage import ALL_SUMMARIES, Salvage
 from ringwise.storage.pages.reader import PageReader
+from ringwise.storage.volume import free_bytes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import Rows, end_key, occupied_ranges, walk_engine
 
@@ -459,14 +460,14 @@ class LsmEngine:
 
         A compaction into their own level ends each new file before it overlaps too much. A deletion from above causes one.
         """
-        levels, free = self._ahead.levels(), shutil.disk_usage(self._path).free
+        levels, free = self._ahead.levels(), free_bytes(self._path)
         for table in levels.wide_tables(free // 2):
             if levels.top_compaction(self._base_level) + table.size_bytes < free and (key := self._mark(table.first)):
                 self._db.compact_range(key, key, self._compaction)
 
     def _compact_if_room(self) -> None:
         """Lets RocksDB compact by itself, unless level 0 is so large that this would fill the disk."""
-        self._lacks_room = self._ahead.levels().top_compaction(self._base_level) > shutil.disk_usage(self._path).free
+        self._lacks_room = self._ahead.levels().top_compaction(self._base_level) > free_bytes(self._path)
         if not (self._lacks_room or self._is_paused):
             # Without the second option, which `Options` lacks, the blocks of deleted SSTables would fill the cache.
             self._db.set_options({"disable_auto_compactions": "false", "uncache_aggressiveness": "300"})
@@ -489,7 +490,7 @@ class LsmEngine:
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
         """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""
-        if shutil.disk_usage(self._path).free < _REOPEN_BYTES:
+        if free_bytes(self._path) < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         with self._lock.exclusive():
             self._is_open, self._must_reopen, self._is_paused = False, True, pause
