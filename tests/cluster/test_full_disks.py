@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import redis
+from checks import releases
 from harness.servers import disk_bytes
 from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, TryAgainError
@@ -22,7 +23,7 @@ from redis.retry import Retry
 from tests.cluster.served import Machine
 
 from .conftest import PATIENCE_S, RINGWISE, until
-from .file_systems import MEBIBYTE, memory_file_system
+from .file_systems import MEBIBYTE, btrfs, memory_file_system, ramfs
 
 ENGINES = ("lsm", "btree")
 DISK_MB = 32
@@ -48,14 +49,14 @@ class Site:
     def disk(self, megabytes: int = DISK_MB) -> Path:
         return self.stack.enter_context(memory_file_system(self.directory / f"disk{len(self.nodes)}", megabytes))
 
-    def add(self, disk: Path, *options: str) -> None:
+    def add(self, disk: Path, *options: str, prefix: tuple[str, ...] = ()) -> None:
         name = f"n{len(self.nodes) + 1}"
         joins = ("--join", f"127.0.0.1:{self.nodes[0].port + 2000}") if self.nodes else ()
         node = Machine(self.directory, name, "--name", name, *joins, *options)
         node.data = disk / name
         self.stack.callback(lambda: print(node.log.read_text()))
         self.stack.callback(node.kill)
-        node.start()
+        node.start(prefix=prefix)
         self.nodes.append(node)
         client = redis.Redis(port=node.port, socket_timeout=PATIENCE_S, retry=Retry(NoBackoff(), 0))
         self.clients.append(self.stack.enter_context(client))
@@ -190,6 +191,11 @@ def is_passing(reply: object) -> bool:
     )
 
 
+def used_share(disk: Path) -> float:
+    usage = shutil.disk_usage(disk)
+    return usage.used / usage.total
+
+
 def http(node: Machine, method: str, path: str) -> tuple[int, str]:
     with closing(HTTPConnection("127.0.0.1", node.port + 1000, timeout=PATIENCE_S)) as connection:
         connection.request(method, path, b"v" if method == "PUT" else None)
@@ -207,9 +213,97 @@ def site(tmp_path: Path) -> Iterator[Site]:
 def test_full_disks_refuse_growth_until_keys_are_deleted(site: Site, engine: str) -> None:
     site.start(engine)
     site.fill()
+    assert len(site.kept) * site.value_bytes > {"lsm": 0.45, "btree": 0.25}[engine] * DISK_MB * MEBIBYTE
     until(lambda: not site.write_batch() and site.reports_refusal(), "all reports to name the refusal")
     site.write_again(site.remove_half("DEL") // 4)
     site.check()
+
+
+def test_an_option_sets_the_reserve(site: Site) -> None:
+    site.add(disk := site.disk(), "--reserve-mb", "24")
+    site.create("lsm")
+    site.fill()
+    assert 23 * MEBIBYTE < shutil.disk_usage(disk).free < 28 * MEBIBYTE
+
+
+@long
+@pytest.mark.skipif(not releases.has_history(), reason="needs the history of the clone")
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_volume_that_an_earlier_release_has_half_filled_takes_writes_until_it_is_four_fifths_full(
+    site: Site, engine: str
+) -> None:
+    """Release 0.7.0 has no reserve, and writes SSTables of 32 MiB."""
+    earlier = releases.check_out("ceef6845", site.directory / "earlier")
+    site.add(disk := site.disk(400), "--memtable-mb", "16", prefix=earlier)
+    site.create(engine)
+    site.value_bytes = 50_000
+    while used_share(disk) < 0.55 or len(site.kept) * site.value_bytes < 140 * MEBIBYTE:
+        assert site.write_batch()
+    assert site.nodes[0].end() == 0
+    site.clients[0].connection_pool.disconnect()
+    site.nodes[0].start()
+    site.fill()
+    assert 0.75 < used_share(disk) < 0.87
+    site.write_again(site.remove_half("DEL") // 2)
+    site.check()
+
+
+def test_a_file_system_without_a_size_takes_writes_and_keeps_flushes(site: Site) -> None:
+    site.add(site.stack.enter_context(ramfs(site.directory / "disk")))
+    node = site.nodes[0]
+    until(lambda: site.ask("SET", "k", "v", bucket="0") is True, "the first write")
+    site.ask("FLUSHDB", bucket="0")
+    assert site.ringwise("undo", "--yes").returncode == 0 and site.ask("GET", "k", bucket="0") == b"v"
+    assert "ringwise_disk_free_bytes" not in http(node, "GET", "/metrics")[1], "a zero would raise an alert"
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@long
+def test_btrfs_refuses_growth_while_it_can_still_flush(site: Site, engine: str) -> None:
+    site.add(site.stack.enter_context(btrfs(site.directory / "disk", 240)))
+    site.create(engine)
+    site.value_bytes = 100_000
+    site.fill()
+    site.write_again(site.remove_half("DEL") // 4)
+    site.check()
+
+
+def test_members_on_subvolumes_add_up_their_reserves_and_see_space_return(site: Site) -> None:
+    """The free space is more than one reserve, and less than two."""
+    disk = site.stack.enter_context(btrfs(site.directory / "disk", 160, subvolumes=("n1", "n2")))
+    site.add(disk, "--expect", "2")
+    site.add(disk)
+    site.create("lsm")
+    subprocess.run(["sync", "--file-system", disk], check=True)
+    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(disk).free - 12 * MEBIBYTE), disk / "filler"], check=True)
+    until(lambda: not site.serves("SET", "k", "v"), "the refusal")
+    assert "growth_refused" in site.conditions(0)
+    (disk / "filler").unlink()
+    until(lambda: site.serves("SET", "k", "v"), "the space to count as free")
+
+
+def test_status_says_beforehand_that_a_flush_would_not_be_kept(site: Site) -> None:
+    """The disk of n3 is as short as that of n2, but its operator has turned undo off."""
+
+    def status() -> str:
+        done = site.ringwise("status")
+        return done.stdout if done.returncode == 0 else ""
+
+    disks = []
+    for options in ("--expect", "3"), (), ("--undo-minutes", "0"):
+        disks.append(site.disk(100))
+        site.add(disks[-1], *options)
+    site.create("lsm")
+    assert site.write_batch()
+    until(status, "status to be content")
+    assert "undo" not in site.ringwise("status").stdout
+    for disk in reversed(disks[1:]):
+        (disk / "filler").write_bytes(bytes(64 * MEBIBYTE))
+    until(lambda: "note: n2: the disk has too little room to keep a flushed" in status(), "the note")
+    site.ask("FLUSHDB")
+    until(lambda: "flush_not_kept" in site.nodes[1].log.read_text(), "n2 to do as it has said")
+    (disks[1] / "filler").unlink()
+    until(lambda: (text := status()) and "undo" not in text, "the note to go")
 
 
 def test_flushed_data_give_way_before_any_write_is_refused(site: Site) -> None:
@@ -262,7 +356,7 @@ def test_processes_that_share_a_file_system_can_all_compact(site: Site, engine: 
     site.start(engine, shared=disk)
     site.fill()
     free = shutil.disk_usage(disk).free
-    assert free > 3 * len(site.kept) * site.value_bytes
+    assert free > 3 * min(len(site.kept) * site.value_bytes, 4 * DISK_MB * MEBIBYTE / 6)
     gone = site.remove_half("DEL") + site.remove_half("DEL")
 
     def gives_space_back() -> bool:

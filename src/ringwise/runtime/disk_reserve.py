@@ -9,40 +9,45 @@ A measurement can be late, above all on a busy node. So all that was logged sinc
 from __future__ import annotations
 
 import asyncio
-import socket
+import shutil
 import time
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 
-from ringwise.core.keyspace.full_disks import AMPLE, FullDisks, Space
-from ringwise.runtime.flushed_data import FlushedData
-from ringwise.runtime.settings import MEBIBYTE
+from ringwise.core.keyspace.full_disks import AMPLE, FULL, FullDisks, Space
+from ringwise.runtime.flushed_data import FlushedData, lacks_room
+from ringwise.runtime.settings import MEBIBYTE, Settings
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store
+from ringwise.storage.volume import settle, volume_of
 
 BASE_BYTES = 8 * MEBIBYTE  # This is for the writes that are under way, the log of deletions, and the topology.
+RESERVE_SHARE = 1 / 6  # The reserve takes at most this share of a file system, without the next flush.
+COMPACTION_BYTES_MIN = 4 * MEBIBYTE
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
 BYTES_PER_S = 500 * MEBIBYTE  # The room is taken to shrink so fast, because a written byte also adds to the reserve.
 PAUSE_FACTOR = 10  # A pause is at least so many times the processor time of a measurement, which may list many files.
 STEP_SHARE = 1 / 16  # The disk is judged again when the log has grown by this share of the room.
 STEP_BYTES_MIN = 64 * 1024
 
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
-
-def volume_of(path: Path) -> bytes:
-    """Returns a name of the file system that is the same in all containers of a machine, and differs on other machines."""
-    machine = _BOOT_ID.read_text().strip() if _BOOT_ID.exists() else socket.gethostname()
-    return f"{machine} {path.stat().st_dev}".encode()
+def compaction_room(settings: Settings) -> int | None:
+    """Returns the bytes of the reserve into which the engines fit their compactions, or None if the disk has no known size."""
+    if settings.reserve_mb is not None:
+        reserve_bytes = settings.reserve_mb * MEBIBYTE
+    elif total_bytes := shutil.disk_usage(settings.data_dir).total:
+        reserve_bytes = int(RESERVE_SHARE * total_bytes)
+    else:
+        return None
+    return max(COMPACTION_BYTES_MIN, reserve_bytes // settings.process_count - BASE_BYTES)
 
 
 class _Measurement(NamedTuple):
     own: Space
-    compaction_bytes: int  # A compaction needs so much free space.
+    compaction_bytes: int  # To rewrite all files needs so much free space.
     position: int  # The log ended here when the measurement began.
     erasures: int  # So many erasures of flushed data had ended then.
     took_s: float  # This is processor time.
@@ -52,8 +57,18 @@ class ReserveWatch:
     """Measures more often as the room shrinks. Its worker has to be its own, so that no compaction delays it."""
 
     def __init__(
-        self, disk: OsDisk, store: Store, engine: Engines, disks: FullDisks, flushed: FlushedData, worker: ThreadWorker
+        self,
+        disk: OsDisk,
+        store: Store,
+        engine: Engines,
+        disks: FullDisks,
+        flushed: FlushedData,
+        worker: ThreadWorker,
+        settings: Settings,
     ) -> None:
+        self._set_bytes = (
+            (compaction_room(settings) or 0) if settings.reserve_mb else 0
+        )  # Even an empty node keeps these.
         self._disk, self._store, self._engine, self._disks = disk, store, engine, disks
         self._flushed, self._worker = flushed, worker
         self._volume = volume_of(disk.path)
@@ -82,13 +97,31 @@ class ReserveWatch:
     ) -> _Measurement:
         began_s, engine = time.thread_time(), self._engine
         free, compaction, stored = self._disk.free_bytes(), engine.reserve_bytes, engine.table_bytes + log_bytes
-        needed = flush_bytes + compaction
+        needed = flush_bytes + max(compaction, self._set_bytes - engine.unused_bytes)
         shared = Space(free, BASE_BYTES + needed + neighbours.reserve_bytes, stored + neighbours.stored_bytes)
-        if shared.level(AMPLE) != AMPLE:  # Only then is it worth listing the files.
-            # A compaction that ends during the listing has given its part back instead.
-            needed = max(0, needed - max(engine.scratch_bytes(), self._disk.free_bytes() - free))
+        # The file system may not count the latest writes to the logs yet. Those of a neighbour are less than its reserve.
+        if lacks_room(shared, log_bytes + neighbours.reserve_bytes):
+            free, written = self._measure_exactly()
+            needed = max(0, needed - written)
         own = Space(free, BASE_BYTES + needed, stored)
+        compaction -= engine.lsm.margin_bytes
+        if shared.level(FULL) != AMPLE:
+            compaction += engine.linked_bytes()
         return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
+
+    def _measure_exactly(self) -> tuple[int, int]:
+        """Returns the free space, and the bytes that running flushes and compactions have already taken from it.
+
+        It lists the files and may wait for the disk, so it is only for a disk whose room is short.
+        """
+        engine, disk = self._engine, self._disk
+        free_before, tables_before = disk.free_bytes(), engine.table_bytes
+        written = engine.scratch_bytes()
+        settle(disk.path)
+        free = disk.free_bytes()
+        if engine.table_bytes != tables_before:  # A compaction that has ended meanwhile has given its part back.
+            written -= max(0, free - free_before)
+        return free, max(0, written)
 
     def _measured(self, result: _Measurement | BaseException) -> None:
         if self._is_stopped:
@@ -115,6 +148,7 @@ class ReserveWatch:
         own = Space(max(0, free - logged), reserve + store.flush_factor * logged, stored + logged)
         disks.measured(self._volume, own, self._was_erased_since(last) or self._flushed.takes_space)
         store.make_room(disks.space, disks.level, last.compaction_bytes)
+        store.pace_rewrites(disks.space, last.compaction_bytes, disks.level == FULL and disks.refuses_growth)
         step_bytes = max(STEP_BYTES_MIN, int(STEP_SHARE * abs(disks.space.room_bytes)))
         store.when_log_grows(step_bytes, partial(self._judge, last))
 

@@ -47,7 +47,7 @@ from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.pages.losses import LostCollections
 from ringwise.storage.pages.reader import Fork
 from ringwise.storage.pages.scrub import PageScrub
-from ringwise.storage.reclaim import SpaceReclaimer
+from ringwise.storage.reclaim import DISK_BYTES_MIN, SpaceReclaimer
 from ringwise.storage.summaries import rows
 from ringwise.storage.summaries.catch_up import ReplayedRows
 from ringwise.storage.summaries.expired import MARK_BYTES
@@ -79,6 +79,9 @@ ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the
 BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pages that may be half empty.
 UNFLUSHED_ROOM_SHARE = 1 / 4  # The log and the memtable are flushed when one of them is this share of the disk's room.
 UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its reserve, or each write would be flushed.
+REWRITES_RESERVE_SHARE = (
+    1 / 6
+)  # On a full disk, the files may grow by this share of the reserve between two compactions.
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
 NO_POSITION = 1 << 64  # No log gets so far.
 
@@ -136,6 +139,8 @@ class Store(Records, StoreLog):
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._has_flushed_pages = False  # in the last flush
         self._has_piled_pages = False  # behind a flush that fails or hangs
+        self._is_paced = False  # Writes wait for a compaction of the full disk.
+        self._stored_at_refusal = engine.table_bytes
         self._flush_retry_ms = 0.0
         self._background_position = 0  # of the log, from which on `background` should run soon
         self._watched_position = NO_POSITION
@@ -156,7 +161,9 @@ class Store(Records, StoreLog):
         self._staged_bytes = 0  # of their pages. They hurry the flush, but one alone holds no writer back
         replayed = Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
-        self._reclaimer = SpaceReclaimer(engine, worker, self._free_list, clock_ms, self._space_kept)
+        self._reclaimer = SpaceReclaimer(
+            engine, worker, self._free_list, clock_ms, self._space_kept, self._space_returned
+        )
 
         engine.pages.loop_thread = get_ident()
         self._unpurged = engine.pages.unpurged
@@ -259,6 +266,11 @@ class Store(Records, StoreLog):
     def live_bytes(self) -> int:
         """Returns about the size of the records of all buckets."""
         return sum(size for _, size in self.sizes_of(self._summaries.live).values())
+
+    def settled_bytes(self) -> dict[bytes, int]:
+        """Returns the sizes of the live incarnations without the latest writes. Unlike `sizes_of`, it is always quick."""
+        counts = {prefix: self._summaries.counts(prefix, b"") for prefix in self._summaries.live}
+        return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
 
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
@@ -387,11 +399,26 @@ class Store(Records, StoreLog):
         removed, missing_bytes = (self._removed, self._summaries.shrunk_bytes), compaction_bytes - space.free_bytes
         unflushed_max = max(UNFLUSHED_ROOM_SHARE * space.room_bytes, UNFLUSHED_RESERVE_SHARE * space.reserve_bytes)
         room_bytes = 0 if level == FULL else space.room_bytes
-        if level != AMPLE and self._purge is None and self._reclaimer.is_urgent(*removed, room_bytes, missing_bytes):
+        is_pressing = level != AMPLE or self._reclaimer.has_failed
+        if is_pressing and self._purge is None and self._reclaimer.is_urgent(*removed, room_bytes, missing_bytes):
             self._begin_reclaiming()
         elif max(self.log_bytes, self.flush_bytes) > unflushed_max:
             self.end_segment()
             self._flush_due = True
+
+    def pace_rewrites(self, space: Space, compaction_bytes: int, refuses_growth: bool) -> None:
+        """Makes the store `overloaded` until the next pass of `make_room` has ended, if rewritten values use up the reserve.
+
+        A cluster that refuses growth still takes commands such as EXPIRE, which store a value again (S12).
+        """
+        stored_bytes = self._engine.table_bytes + self.flush_bytes
+        if not refuses_growth:
+            self._stored_at_refusal = stored_bytes
+        grown = stored_bytes - max(self._stored_at_refusal, self._reclaimer.table_bytes_after)
+        # Less the part that `make_room` leaves unflushed, this limit is still enough to begin a pass.
+        grown_max = max(2 * DISK_BYTES_MIN, REWRITES_RESERVE_SHARE * space.reserve_bytes)
+        will_compact = self._reclaimer.is_running or space.free_bytes >= compaction_bytes
+        self._is_paced = will_compact and grown > grown_max
 
     @property
     def has_large_records(self) -> bool:
@@ -419,8 +446,8 @@ class Store(Records, StoreLog):
 
     @property
     def overloaded(self) -> bool:
-        """Flushes are so late that writes must be refused."""
-        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages
+        """Flushes are so late that writes must be refused, or else the compactions of a full disk."""
+        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages or self._is_paced
 
     @property
     def is_full(self) -> bool:
@@ -660,7 +687,7 @@ class Store(Records, StoreLog):
         """Changed pages count only if their flush is stuck: a collection that is kept whole may have that many for ever."""
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
-        if not self.overloaded:
+        if not self.overloaded or self._is_paced:
             if self._overloaded_ms is not None:
                 self._overloaded_ms = None
                 self.conditions.clear("memtable_full")
@@ -732,9 +759,12 @@ class Store(Records, StoreLog):
         self.conditions.set(
             "space_kept",
             f"the space of removed records cannot be given back: {error}",
-            "free some space, or repair the disk; a FLUSHDB or FLUSHALL is tried again by itself, "
-            "otherwise start this node again",
+            "free some space, or repair the disk; it is tried again by itself",
         )
+
+    def _space_returned(self) -> None:
+        if self._purge is None:  # Otherwise the failure may be that of the purge, whose end clears the condition.
+            self.conditions.clear("space_kept")
 
 
 def _record_count(chunk: bytes) -> int:
