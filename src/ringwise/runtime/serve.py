@@ -549,8 +549,8 @@ class Process:
     def _is_congested(self) -> bool:
         """Whether this node gets more than its peers or its flushes can handle. It does not wait for a flush that fails:
         writes go on until the memory is full, and are then refused with the reason."""
-        store = self._store
-        return self._node.peers.congested() or (store.pressure > PRESSURE_MAX and not store.flush_fails)
+        node, store = self._node, self._store
+        return node.peers.congested(node.topology.slow) or (store.pressure > PRESSURE_MAX and not store.flush_fails)
 
     def _log_member_change(self, node: NodeId, before: State, after: State) -> None:
         name = self._node.topology.name_of(node)

@@ -2,18 +2,10 @@
 
 import pytest
 from tests.core.replacing import FAST
+from tests.core.store.slow_work import WORK
 from tests.core.transcript import Scene
 
-from ringwise.core.store.slow_disks import KNOWN_FOR_MS, TELL_EVERY_MS
-
-WORK = {
-    "SET {k}lock# v NX": "OK",
-    "SET {k}plain# v": "OK",
-    "INCR {k}count#": "1",
-    "RW.AT strong GET {k}lock#": "v",
-    "EVAL return(redis.call('INCR',KEYS[1])) 1 {k}script#": "1",
-    "MULTI; SET {k}ticket# 0 NX; INCR other#; EXEC": "[OK, 1]",
-}
+from ringwise.core.store.slow_members import KNOWN_FOR_MS, TELL_EVERY_MS
 
 
 def slow_down(scene, name):
@@ -72,3 +64,16 @@ def test_no_write_overtakes_one_that_has_gone_to_it(scene):
     assert scene.command("d>", "RPUSH k second") == []
     scene.command("deliver")
     assert scene.command("b>", "LRANGE k 0 -1") == ["b< [first, second]"]
+
+
+def test_no_write_overtakes_one_that_has_gone_around_it(scene):
+    scene.node("a").store.slow_sync_ms = 3_000
+    scene.command("tick", 200)
+    scene.node("a").store.slow_sync_ms = 0
+    scene.command("tick", KNOWN_FOR_MS - 300)
+    scene.command("hold", "d>b")
+    assert scene.command("d>", "SET k first") + scene.command("tick", 400) == []
+    assert not scene.node("d").topology.slow
+    assert scene.command("d>", "SET k second") == []
+    scene.command("deliver")
+    assert scene.command("b>", "GET k") == ["b< second"]

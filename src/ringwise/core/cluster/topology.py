@@ -103,7 +103,7 @@ class Topology:
         self.distant: set[NodeId] = set()  # those of them in other data centres; changed in place
         self.spans_datacenters = False
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
-        # These other members have slow disks, the slowest with the highest grade (R6).
+        # These other members are slow, and the slowest has the highest grade (R6).
         self.slow: dict[NodeId, int] = {}
         self.distances: dict[NodeId, int] = {}  # of the other members from this one; empty if all are equally far
         self.nearest = BySlot[PreferenceList](())  # by slot: the serving owners, by `nearest_first`

@@ -120,6 +120,10 @@ class BatchRequest(Struct, Request, Generic[B], eq=False):
         return [self.batch.rkeys[position] for position in self.positions]
 
     @property
+    def is_awaited(self) -> bool:
+        return bool(self.batch.tally.open)
+
+    @property
     def unanswered(self) -> Sequence[int]:
         return self.positions if self.missing is None else sorted(self.missing)
 

@@ -61,6 +61,11 @@ class Request:
         """The keys for which the order of requests matters."""
         return ()
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether an operation still waits for the answer."""
+        return True
+
     @abstractmethod
     def answer(self, link: Link, message: Answer) -> None:
         """See `Receiver`."""

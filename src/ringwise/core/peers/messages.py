@@ -756,7 +756,7 @@ class Silent(_Message, frozen=True, tag=120):
 
 
 class SlowDisk(_Message, frozen=True, tag=160):
-    """The syncs of the sender are slow (core/store/slow_disks.py)."""
+    """The syncs of the sender are slow (core/store/slow_members.py)."""
 
     sync_ms: int
 

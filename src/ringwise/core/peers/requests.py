@@ -22,6 +22,9 @@ from ringwise.core.turn_end import TurnEnd
 from ringwise.wire.frame import Frame
 
 SLOW_ANSWER_MS = 2.0  # from here on an answer is remembered, for the slow log
+# From here on, a peer may count as delayed (delays.py). The queue of a narrow link grows only until reads and leases turn to
+# other owners, so this is well below `hedge_ms`.
+DELAY_MS_MIN = 10.0
 QUIET_SHARE = 0.25  # of a request timeout
 OVERDUE_SHARE = 0.05  # of a request timeout: between two looks at a peer that has owed an answer for longer than that
 
@@ -61,6 +64,8 @@ class Peers:
         self.now = TurnClock(config.max_clock_offset_ms // 2, min(SLEEP_MS_MAX, config.update_lag_ms / 4))
         self.timers, self.turn = Timers(self.now), TurnEnd()
         self.late_one_answers = Signal()
+        self.suspects: set[NodeId] = set()  # These have given a slow answer since store/slow_members.py last looked.
+        self.new_suspect = Signal()
         self._timer = self.timers.add(self._find_late, self.late_one_answers)
         self._lost_ms = -inf  # This is when the last link broke to a peer that was up, or when this node started.
         self.timers.after(0, self._note_loss)
@@ -145,10 +150,11 @@ class Peers:
         self._outstanding[link.peer][request.id] = request
         self._timer.after(self._quiet_ms)
 
-    def congested(self) -> bool:
+    def congested(self, slow: Container[NodeId] = ()) -> bool:
         """Whether so much waits for a peer that is up that the node should not read from clients that send much.
 
-        Writes to another data centre do not count: clients here do not wait for it (R10).
+        Writes to another data centre do not count: clients here do not wait for it (R10). Nor do writes to one of the `slow`
+        members, if the other owners have been enough for them (R6).
         """
         high = self._config.queue_bytes_high
         for peer in self._with_windows - self._unavailable:
@@ -156,7 +162,9 @@ class Peers:
             if nested is not None and nested.is_congested(high):
                 return True
             if ordinary is not None and ordinary.is_congested(high) and peer not in self._distant:
-                return True
+                oldest = next(iter(self._outstanding[peer].values()), None)
+                if peer not in slow or (oldest is not None and oldest.is_awaited):
+                    return True
         return False
 
     def full(self, peer: NodeId) -> bool:
@@ -220,12 +228,19 @@ class Peers:
         if peer in self._outstanding:
             request = self._outstanding[peer].pop(request_id, None)
             if request is not None and self.now.now_ms - request.started_ms >= SLOW_ANSWER_MS:
-                self._slow_answers[peer].append((request.started_ms, self.now.now_ms))
+                self._note_slow_answer(peer, request.started_ms)
             if peer in self._with_windows:
                 for window in self._windows[peer]:
                     window.end(request_id)
                 if not any(window or window.sent_bytes for window in self._windows[peer]):
                     self._with_windows.discard(peer)
+
+    def _note_slow_answer(self, peer: NodeId, started_ms: float) -> None:
+        now_ms = self.now.now_ms
+        self._slow_answers[peer].append((started_ms, now_ms))
+        if now_ms - started_ms >= DELAY_MS_MIN and peer not in self.suspects and peer not in self._distant:
+            self.suspects.add(peer)
+            self.new_suspect.notify()
 
     def renew(self, peer: NodeId, request: Request) -> None:
         """The peer is known to work on this request, so its deadline counts from now."""

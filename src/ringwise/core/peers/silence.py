@@ -23,6 +23,12 @@ from ringwise.core.timers import SOON
 TELL_SHARE = 0.5  # of a request timeout
 
 
+def send_probe(peers: Peers, link: Link, request_id: int, receiver: Receiver, epoch: int) -> None:
+    """Sends a read of no keys, which has no deadline, and which the peer answers at once."""
+    no_keys = Read(request_id, epoch, False, [], [], [], background=True)
+    peers.ask_in_background(link, request_id, receiver, encode(no_keys))
+
+
 @dataclass(eq=False)
 class _Silence(Receiver):
     link: Link
@@ -77,8 +83,7 @@ class SilentPeers:
         timeout_ms = self._config.request_timeout_ms * self._now.timeout_factor
         if now_ms - silence.probed_ms >= QUIET_SHARE * timeout_ms and silence.link.ready():
             silence.probed_ms = now_ms
-            no_keys = Read(silence.id, self._topology.epoch, False, [], [], [], background=True)
-            peers.ask_in_background(silence.link, silence.id, silence, encode(no_keys))
+            send_probe(peers, silence.link, silence.id, silence, self._topology.epoch)
         share = silence.share + (now_ms - silence.noticed_ms) / timeout_ms
         if share > 1 and not self._now.is_resuming:
             peers.set_silent(peer, True)

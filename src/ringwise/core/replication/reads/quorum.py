@@ -123,7 +123,10 @@ class ReadQuorum(NodeProtocol):
             others.remove(self._peers.me)
         # R11: the owners at which updates reserve, since only these keep a new register from refusing the write.
         if batch.raw or not others:
-            return sorted(others)
+            others.sort()
+            if slow := self._topology.slow:
+                others.sort(key=lambda owner: slow.get(owner, 0))
+            return others
         first = (self._rotation + position) % len(others)
         others = others[first:] + others[:first]
         if self._topology.distances:
