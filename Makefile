@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -42,6 +42,7 @@ help:
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make machine-checks  three machines get more processes and regroup; ten kills of a machine; six machines heal themselves (about seven minutes)"
 	@echo "make long-outage  sessions, locks and a queue while a machine is dead for twenty minutes"
+	@echo "make slow-link  the rate of the other nodes while one has a narrow link, or loses packets (about six minutes)"
 	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside the last release (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
@@ -157,6 +158,10 @@ machine-checks: $(VENV)/.test
 long-outage: $(VENV)/.test
 	@scripts/debian-packages iproute2
 	$(BIN)/python -m checks.long_outage $(ARGS)
+
+slow-link: $(VENV)/.test
+	@scripts/debian-packages iproute2 nftables
+	$(BIN)/python -m checks.slow_link $(ARGS)
 
 sync-cost: $(VENV)/.test
 	$(BIN)/python -m checks.sync_cost $(ARGS)

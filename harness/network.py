@@ -19,8 +19,8 @@ import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import combinations, permutations
 from pathlib import Path
 from socket import IPPROTO_TCP
@@ -66,6 +66,34 @@ class Network:
             time.sleep(pause_s)
         _blackholes("del", self._cut)
         self._cut = []
+
+    @contextmanager
+    def narrowed(self, host: int, kbit: int) -> Iterator[None]:
+        """Limits the link of a host to so many kbit a second in each direction. It queues packets for up to 100 ms."""
+        ends = [([], f"host{host}"), (self.inside(host), "eth0")]
+        for behind, device in ends:
+            _run(
+                ["tc", "-batch", "-"],
+                f"qdisc add dev {device} root tbf rate {kbit}kbit burst 4kb latency 100ms",
+                behind,
+            )
+        try:
+            yield
+        finally:
+            for behind, device in ends:
+                _run(["tc", "-batch", "-"], f"qdisc del dev {device} root", behind)
+
+    @contextmanager
+    def lossy(self, hosts: Collection[int], percent: int) -> Iterator[None]:
+        """Drops this share of the packets that go from these hosts to another one, or the other way. It needs `nft`."""
+        links = ", ".join(f'"host{host}"' for host in hosts)
+        ways = f"iifname {{ {links} }}", f"iifname != {{ {links} }} oifname {{ {links} }}"
+        drops = "".join(f"{way} numgen random mod 100 < {percent} drop; " for way in ways)
+        _run(["nft", "-f", "-"], f"table ip loss {{ chain drops {{ type filter hook forward priority 0; {drops}}}; }}")
+        try:
+            yield
+        finally:
+            _run(["nft", "-f", "-"], "delete table ip loss")
 
     def move_away(self, host: int, delay_ms: float) -> Detour:
         """From now on, each packet between this host and another one takes so much longer. For one host only.
@@ -144,7 +172,10 @@ def _blackholes(action: str, pairs: list[tuple[int, int]]) -> None:
 
 
 def _ip(commands: list[str], behind: Sequence[str] = ()) -> None:
-    script = "".join(f"{command}\n" for command in commands)
-    done = subprocess.run([*behind, "ip", "-batch", "-"], input=script, text=True, capture_output=True, check=False)
+    _run(["ip", "-batch", "-"], "\n".join(commands), behind)
+
+
+def _run(program: list[str], script: str, behind: Sequence[str] = ()) -> None:
+    done = subprocess.run([*behind, *program], input=f"{script}\n", text=True, capture_output=True, check=False)
     if done.returncode:
-        raise BenchmarkError(f"ip: {done.stderr.strip()}")
+        raise BenchmarkError(f"{program[0]}: {done.stderr.strip()}")
