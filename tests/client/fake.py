@@ -41,5 +41,6 @@ class FakeNode:
         with connection:
             while data := connection.recv(65536):
                 for request in parser.feed(data):
-                    self.requests.append(request)
+                    if request[0] != b"HELLO":
+                        self.requests.append(request)
                     connection.sendall(b"*0\r\n" if request[0] == b"RW.MEMBERS" else WRITTEN)

@@ -1,6 +1,7 @@
 """Real clients in cluster mode find all keys by SCAN, KEYS and DBSIZE, however old their maps are (R9)."""
 
 import asyncio
+import re
 from contextlib import ExitStack
 
 import pytest
@@ -10,6 +11,8 @@ from checks.releases import RELEASES, check_out, has_history
 from harness import servers
 from redis.crc import key_slot
 from tests.cluster.cluster_clients import connect
+
+from ringwise import Client
 
 from .conftest import Cluster, until
 
@@ -73,6 +76,14 @@ def test_the_asynchronous_client_of_redis_py_finds_each_key_once(stable):
             return sorted([key async for key in client.scan_iter()]), await client.dbsize()
 
     assert asyncio.run(scan()) == (KEYS, len(KEYS))
+
+
+def test_an_export_and_the_python_client_get_all_keys_from_a_cluster_port(stable):
+    for port in {port for _, _, port in spark_ranges(stable)}:
+        with Client(f"127.0.0.1:{port}") as client:
+            assert sorted(key.decode() for key in client.scan()) == KEYS
+    exported = stable.command("export", "--bucket", "0", "--port", port)
+    assert sorted(re.findall(r"key:\d+", exported)) == KEYS
 
 
 def test_spark_redis_reads_each_key_once(stable):

@@ -14,6 +14,8 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
 from ringwise.wire.replies import Value
 
+PYTHON_CLIENT_NAME = b"ringwise-python"  # Ringwise's own client gives its connections this name, also in an export.
+
 
 @planned
 def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Value:
@@ -33,7 +35,7 @@ def dbsize(call: Call) -> Value:
 def _scanned_slots(call: Call) -> int:
     """Returns the slots that the client may expect from this node. In doubt, these are all: a scan must not miss a key."""
     client, node = call.client, call.node
-    if not client.on_cluster_port:
+    if not client.on_cluster_port or client.name == PYTHON_CLIENT_NAME:  # That client has no cluster mode.
         return EVERY_SLOT
     cluster = client.clients.map_of(node)
     # ioredis forgets a node whose connection breaks. So a member that was down since this client connected does not count.
