@@ -31,7 +31,8 @@ import uvloop
 from prometheus_client import CollectorRegistry
 
 from ringwise.core.cluster.document import LEFT, Document, TopologyDamaged, TopologyTooNew
-from ringwise.core.cluster.paxos import PaxosStateDamaged
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
@@ -83,8 +84,9 @@ from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
-from ringwise.storage.errors import DataLost, StorageError
+from ringwise.storage.errors import DataLost, FlushFailed, StorageError
 from ringwise.storage.identity import NAMED_SLOTS_FILE, TOPOLOGY_FILE, Identity, open_identity
+from ringwise.storage.long_log import shorten_log
 from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.set_aside import finish_setting_aside, outdated_name, set_aside
 from ringwise.storage.store import Store, StoreConfig
@@ -207,13 +209,20 @@ class Process:
             check_engine_files(settings.data_dir)
         config = _node_config(settings)
         block_cache_bytes = block_cache_mb(settings.cache_mb) * MEBIBYTE
-        engine = Engines(
+        open_engine = partial(
+            Engines,
             settings.data_dir,
             block_cache_bytes,
             file_limits.engine,
             memtable_bytes=config.memtable_bytes,
             room_bytes=compaction_room(settings),
         )
+        saved_topology = disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None
+        try:
+            shorten_log(disk, open_engine, _allows_pages(saved_topology))
+        except FlushFailed as error:  # The node can still serve what its log has.
+            log.warning("not_flushed", reason=error)
+        engine = open_engine()
         conditions = Conditions()
         self._disk_watch = DiskWatch(disk, self._worker, conditions)
         self._condition_log = log.ConditionLog(conditions)
@@ -241,7 +250,6 @@ class Process:
             clean=clean,
         )
 
-        saved_topology = disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None
         if saved_topology is None and identity.cluster:
             raise DataLost(f"{settings.data_dir} belongs to a cluster, but its file {TOPOLOGY_FILE} is missing")
         self._flushed = flushed = FlushedData(settings, identity.node, store, engine, one_thread(), enter_turn)
@@ -557,6 +565,12 @@ class Process:
         write = log.warning if after in (State.SUSPECT, State.DEAD) else log.info
         incarnation = self._node.liveness.incarnation(node)
         write(f"member_{after.name.lower()}", member=name, before=before.name.lower(), incarnation=incarnation)
+
+
+def _allows_pages(saved_topology: bytes | None) -> bool:
+    """Returns whether flushes may store large collections as pages (S10)."""
+    document = None if saved_topology is None else saved_document(saved_topology)
+    return document is not None and document.allows(Format.COLLECTION_PAGES)
 
 
 def _node_config(settings: Settings) -> NodeConfig:

@@ -115,10 +115,11 @@ class Store(Records, StoreLog):
         conditions: Conditions | None = None,
         readers: Worker | None = None,
         start_sync: StartSync | None = None,
+        replayed: Fork | None = None,
     ) -> None:
         """`early` is drawn for each flush, which begins so much (0 to 1) before its limits. Replicas fill equally fast, and
         should not all flush at the same moment. `readers` take the place of `worker` for the reads that clients wait for,
-        and `start_sync` for such syncs."""
+        and `start_sync` for such syncs. While the caller keeps `replayed`, the pages that earlier flushes have freed stay."""
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions, start_sync)
         self.budget = Budget()
@@ -159,7 +160,7 @@ class Store(Records, StoreLog):
         self._is_purge_due = False
         self._stagings: list[Staging] = []
         self._staged_bytes = 0  # of their pages. They hurry the flush, but one alone holds no writer back
-        replayed = Fork()
+        replayed = replayed or Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
         self._reclaimer = SpaceReclaimer(
             engine, worker, self._free_list, clock_ms, self._space_kept, self._space_returned

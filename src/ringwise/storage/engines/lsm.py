@@ -39,7 +39,7 @@ from operator import itemgetter
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
-from time import perf_counter
+from time import perf_counter, sleep
 
 import msgspec
 from rocksdict import (
@@ -111,6 +111,7 @@ _MEMTABLES_MAX = (
 _SLOW_SYNC_S = 0.1  # An ingestion syncs at least five times.
 _BATCH_ROWS_PER_S, _BATCH_BYTES_PER_S = 2_000_000, 1024 * 1024 * 1024  # RocksDB's memtable takes a batch about so fast.
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
+_WAIT_S_MAX, _WAIT_STEP_S = 20.0, 0.01  # A start waits so long for compactions.
 _SECOND_CACHE_BYTES, _SECOND_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
 _INDEX_SHARE = 100  # an index takes about a hundredth of its file
@@ -333,6 +334,14 @@ class LsmEngine:
                 if self._is_paused or self._lacks_room:
                     self._is_paused = False
                     self._compact_if_room()
+
+    def wait_for_compactions(self) -> None:
+        """Returns when RocksDB has compacted what it can, or after some seconds."""
+        deadline_s = perf_counter() + _WAIT_S_MAX
+        while perf_counter() < deadline_s and not (self._lacks_room or self._number(_ERRORS)):
+            if not (self._number("rocksdb.compaction-pending") or self._number("rocksdb.num-running-compactions")):
+                return
+            sleep(_WAIT_STEP_S)
 
     def salvage(self) -> None:
         directory = self._staging / "salvage"
