@@ -248,6 +248,23 @@ def test_a_volume_that_an_earlier_release_has_half_filled_takes_writes_until_it_
     site.check()
 
 
+@long
+@pytest.mark.skipif(not releases.has_history(), reason="needs the history of the clone")
+def test_a_log_of_an_earlier_release_that_is_larger_than_the_free_space_is_flushed(site: Site) -> None:
+    """This memtable is the default from 16 GiB of memory on. Release 0.7.0 then keeps all data in its log."""
+    earlier = releases.check_out("ceef6845", site.directory / "earlier")
+    site.add(disk := site.disk(400), "--memtable-mb", "512", prefix=earlier)
+    site.create("lsm")
+    site.value_bytes = 100_000
+    while used_share(disk) < 0.55:
+        assert site.write_batch()
+    site.nodes[0].kill()
+    site.clients[0].connection_pool.disconnect()
+    site.nodes[0].start()
+    site.write_again(290 * MEBIBYTE // site.value_bytes - len(site.kept))
+    site.check()
+
+
 def test_a_file_system_without_a_size_takes_writes_and_keeps_flushes(site: Site) -> None:
     site.add(site.stack.enter_context(ramfs(site.directory / "disk")))
     node = site.nodes[0]

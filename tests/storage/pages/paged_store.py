@@ -1,5 +1,7 @@
 """One key in a store that writes pages and has next to no cache, on the model engine or a real one."""
 
+from itertools import pairwise
+
 from tests.core.changes import BUCKET, Stopped
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
@@ -14,6 +16,8 @@ from ringwise.core.turn_end import TurnEnd
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.engines import Engines
+from ringwise.storage.log.commitlog import read_log, segments_of
+from ringwise.storage.long_log import flush_segment
 from ringwise.storage.pages.reader import snapshot_in
 from ringwise.storage.store import Store, StoreConfig
 
@@ -33,6 +37,14 @@ class PagedStore:
 
     def crash(self):
         self.engine.close()
+        self._open()
+
+    def crash_and_flush_segments(self):
+        """Starts as a node whose log is too long for its disk. The model engine needs no closing."""
+        _, segments = read_log(self._disk, segments_of(self._disk), self.engine.position, lambda _: None, repair=False)
+        for (name, _), (_, end) in pairwise(segments):
+            if (engine := ModelEngine(self.medium)).position < end:
+                flush_segment(self._disk, name, end, engine, writes_pages=True)
         self._open()
 
     def find(self):

@@ -117,6 +117,32 @@ def test_staged_forks_are_published_or_dropped_while_the_record_changes(paged, k
         assert paged.stored_pages() == paged.used_pages() and published > 3
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_log_that_is_flushed_by_segments_keeps_the_pages_of_later_heads(paged, kind):
+    rng = Random(1)
+
+    def after_changes(state):
+        for _ in range(3):
+            paged.wall_ms += 1
+            state = changed(rng, kind, state, paged.dots, paged.wall_ms)[0]
+        return state
+
+    with small_trees(ALWAYS):
+        for _ in range(10):
+            fork = after_changes(paged.find())
+            staged = paged.staged(fork) if isinstance(fork, IndexedCollection) else None
+            for published in None, None, staged, None:
+                paged.put(after_changes(published or paged.find()))
+                paged.worker.drain()
+                paged.store.end_segment()
+            expected = as_bytes(paged.find())
+            paged.crash_and_flush_segments()
+            assert as_bytes(paged.find()) == expected
+        for _ in range(3):
+            paged.flush()
+        assert paged.stored_pages() == paged.used_pages()
+
+
 def test_a_staged_state_takes_no_memory_and_little_of_the_log(paged):
     fill(paged, 6_000)  # more leaves than fit below a root
     whole = encoded(paged.find())
