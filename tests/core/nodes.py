@@ -52,7 +52,7 @@ class DictStore:
         self.synced = 0
         self.failed = False
         self.failure = ""
-        self.overloaded = False
+        self.overloaded = self.is_paced = False
         self.pressure = 0.0
         self.fail_next_append = False
         self.live: frozenset[bytes] = frozenset()  # incarnations in force

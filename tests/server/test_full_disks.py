@@ -57,6 +57,14 @@ def test_growth_is_refused_on_every_way_in_and_all_else_goes_on(site):
     assert site.admin("SET k v") == "OK" and not any(map(conditions, site.nodes))
 
 
+@pytest.mark.parametrize(("is_paced", "cause"), [(True, "the disk is full"), (False, "the memtable queue is full")])
+def test_a_write_that_has_to_wait_is_told_the_cause(site, is_paced, cause):
+    for node in site.nodes:
+        node.store.overloaded, node.store.is_paced = True, is_paced
+    for line in "EXPIRE n 9000", "DEL n":
+        assert site.admin(line).startswith(f"-TRYAGAIN {cause}"), line
+
+
 def test_one_full_node_refuses_nobody_until_another_is_nearly_full(site):
     set_levels(site, FULL, AMPLE, AMPLE)
     assert [site.open(node)("RW.AT all INCR n") for node in site.nodes] == [2, 3, 4]

@@ -77,7 +77,8 @@ def test_rewrites_on_a_full_disk_wait_for_the_next_compaction(machine):
 
     def is_paced(refuses_growth=True, compaction_bytes=0):
         store.pace_rewrites(space, compaction_bytes, refuses_growth)
-        return store.overloaded
+        assert store.is_paced == store.overloaded
+        return store.is_paced
 
     assert not is_paced(refuses_growth=False)
     assert not is_paced(), "these values were written before the refusal"

@@ -183,6 +183,15 @@ class Overloaded(Refused):
         self.limit = limit
 
 
+class AwaitsCompaction(Overloaded):
+    """The disk is full, and rewritten values have used up their part of its reserve (S12)."""
+
+    def __init__(self) -> None:
+        Refused.__init__(
+            self, "the disk is full, so writes wait for a compaction; nothing was done; try again after a pause"
+        )
+
+
 class WritesStopped(Refused):
     """The commit log has failed: this node takes no writes until there is room, or until a restart (S3)."""
 

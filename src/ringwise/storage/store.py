@@ -140,7 +140,7 @@ class Store(Records, StoreLog):
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._has_flushed_pages = False  # in the last flush
         self._has_piled_pages = False  # behind a flush that fails or hangs
-        self._is_paced = False  # Writes wait for a compaction of the full disk.
+        self.is_paced = False  # Writes wait for a compaction of the full disk.
         self._stored_at_refusal = engine.table_bytes
         self._flush_retry_ms = 0.0
         self._background_position = 0  # of the log, from which on `background` should run soon
@@ -419,7 +419,7 @@ class Store(Records, StoreLog):
         # Less the part that `make_room` leaves unflushed, this limit is still enough to begin a pass.
         grown_max = max(2 * DISK_BYTES_MIN, REWRITES_RESERVE_SHARE * space.reserve_bytes)
         will_compact = self._reclaimer.is_running or space.free_bytes >= compaction_bytes
-        self._is_paced = will_compact and grown > grown_max
+        self.is_paced = will_compact and grown > grown_max
 
     @property
     def has_large_records(self) -> bool:
@@ -448,7 +448,7 @@ class Store(Records, StoreLog):
     @property
     def overloaded(self) -> bool:
         """Flushes are so late that writes must be refused, or else the compactions of a full disk."""
-        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages or self._is_paced
+        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages or self.is_paced
 
     @property
     def is_full(self) -> bool:
@@ -688,7 +688,7 @@ class Store(Records, StoreLog):
         """Changed pages count only if their flush is stuck: a collection that is kept whole may have that many for ever."""
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
-        if not self.overloaded or self._is_paced:
+        if not self.overloaded or self.is_paced:
             if self._overloaded_ms is not None:
                 self._overloaded_ms = None
                 self.conditions.clear("memtable_full")

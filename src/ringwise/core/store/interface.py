@@ -104,6 +104,7 @@ class Store(Protocol):
     sync_mode: str  # "periodic", "batch" or "off" (S3)
     budget: Budget  # of all background work of the node (S5)
     writes_pages: bool  # flushes store large collections as pages, which release 0.4.0 cannot read (S10)
+    is_paced: bool  # It is `overloaded`, because writes wait for a compaction of the full disk (S12).
 
     @property
     def waits_for_sync(self) -> bool:

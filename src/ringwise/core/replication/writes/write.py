@@ -30,6 +30,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM, COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.errors import (
+    AwaitsCompaction,
     ClockSkewed,
     Failure,
     Flushed,
@@ -394,7 +395,9 @@ class WriteCoordinator(NodeProtocol):
             if self._store.failed:
                 raise WritesStopped(self._store.failure)
             if self._store.is_full if is_chosen else self._store.overloaded:
-                raise Overloaded("memtable", self._config.memtable_bytes)
+                raise (
+                    AwaitsCompaction() if self._store.is_paced else Overloaded("memtable", self._config.memtable_bytes)
+                )
             if up < need:
                 raise QuorumNotReached(needed=need, acknowledged=up)
             if not is_healthy and up - sum(map(self._peers.full, serving)) < need:
