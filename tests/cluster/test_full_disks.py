@@ -261,6 +261,7 @@ def test_a_log_of_an_earlier_release_that_is_larger_than_the_free_space_is_flush
     site.nodes[0].kill()
     site.clients[0].connection_pool.disconnect()
     site.nodes[0].start()
+    assert disk_bytes(site.nodes[0].data / "engine") > 150 * MEBIBYTE
     site.write_again(290 * MEBIBYTE // site.value_bytes - len(site.kept))
     site.check()
 
