@@ -110,7 +110,7 @@ FAULTS = [
     (an_edit_ends_with_its_page, "patches", "patched"),
     (a_reader_ignores_a_patch, "patches", "appended serial"),
 ]
-SEEDS_MAX = 24
+SEEDS_MAX = 48  # About one history in twenty shows the rarest of these faults.
 
 
 def small_seeds(*extras):
