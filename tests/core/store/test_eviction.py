@@ -114,6 +114,21 @@ def test_a_set_replaces_what_its_coordinator_has_evicted() -> None:
     assert OLD not in cache.read(a)
 
 
+def test_a_start_doubts_all_earlier_records_although_their_stamps_were_not_logged():
+    cache = Cache()
+    node = cache.owners[0]
+    cache.set(node, b"old")
+    old = cache.read(node)
+    cache.set(node, b"new")
+    cache.evict(node)
+    cache.pass_time(10)
+    cache.stores[cache.nodes.index(node)].stamp = 0
+    cache.restart(node, node.member.peer_port)
+    cache.pass_time(10)
+    restarted = cache.by_id[node.id]
+    assert restarted is not node and restarted.eviction.may_be_overwritten(SLOT, old)
+
+
 def test_many_evicted_collections_are_fetched_one_after_another() -> None:
     cache = Cache()
     a, arguments = cache.owners[0], tuple(hash_arguments({b"%d" % each: bytes(500) for each in range(100)}))

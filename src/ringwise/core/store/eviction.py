@@ -18,6 +18,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.timers import SOON
@@ -38,14 +39,15 @@ class _StaleSlot:
 class Eviction(NodeProtocol):
     """Keeps the `memory` buckets of this node within their limits."""
 
-    def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]]) -> None:
+    def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]], started_ms: int) -> None:
         super().__init__(shared)
         self._hints_of = hints_of
         self.has_buckets = False
         self.evicted = 0  # keys since the start
         self._keys = 0  # after the last turn
         self._stamps: dict[int, int] = {}  # by slot: the greatest that was evicted
-        self._unknown_upto = self._clock.last  # what was evicted before the start, or by earlier owners
+        # This covers what was evicted before the start, or by earlier owners. With the log off, the clock has lost those stamps.
+        self._unknown_upto = max(self._clock.last, stamp_at(started_ms))
         self._stale: deque[_StaleSlot] = deque()
         self.compared: set[NodeId] = set()  # peers whose copies repair has compared since a write could be missed (R5)
         self._timer = self._timers.add(self._evict_stale)
