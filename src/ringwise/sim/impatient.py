@@ -178,8 +178,8 @@ class ImpatientSimulation(Simulation):
             reading = self._send(machine, key, "GET", ROUND_MS, overwrite)
 
     def _write_again(self, key: _Key, last: Machine, tries: int = 0) -> None:
-        """Sends the second write through another node, until it is acknowledged."""
-        is_done = key.second is not None and key.second.outcome == "ok"
+        """Sends the second write through another node, until one of the two is acknowledged."""
+        is_done = any(each is not None and each.outcome == "ok" for each in (key.first, key.second))
         if not is_done and tries < TRIES_MAX and (machine := self._any_machine(last)) is not None:
             again = partial(self._scheduler.after, 100.0, self._write_again, key, machine, tries + 1)
             key.second = self._send(machine, key, key.second_write, max(LONG_TIMEOUTS_MS), again)
