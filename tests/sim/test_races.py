@@ -6,14 +6,19 @@ from tests.sim.planted import violates
 
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.agreement import Agreement
+from ringwise.core.consensus.hold import Waiting
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.node import Node
 from ringwise.core.peers.messages import OUTBID, StepVote
 from ringwise.core.updates.updates import Updates
 from ringwise.sim.mixed import RaceSimulation, run_races
 
 
 def a_late_update_is_not_fenced(patch):
+    """R22 refuses most late updates before they reach the fence, so it is taken out, too."""
+    patch.setattr(Node, "note_gap", lambda *_: False)
+    patch.setattr(Waiting, "is_abandoned", lambda _: False)
     apply = Updates.apply
 
     def in_time(self, hold, *records):
