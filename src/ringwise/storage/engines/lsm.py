@@ -415,6 +415,8 @@ class LsmEngine:
         with self._lock, self._noting_damage():
             self._db.write(batch, self._unlogged)
             self._db.flush()
+            if self._lacks_room:
+                self._compact_if_room()
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
     def meta_rows(
