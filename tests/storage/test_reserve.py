@@ -177,6 +177,22 @@ def test_a_start_divides_a_file_that_overlaps_more_than_the_disk_could_rewrite(t
     assert max(compaction_outputs(tmp_path)) <= room_bytes / 2
 
 
+def test_a_compaction_first_divides_a_flush_that_has_landed_on_the_last_level(tmp_path, monkeypatch):
+    rng, room_bytes, usage = random.Random(0), 2 * MEGABYTE, shutil.disk_usage(tmp_path)
+    records = scattered(rng, 300)
+    monkeypatch.setattr(LsmEngine, "_keep_in_level_0", lambda *_: None)
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
+        flush(engine, records, 1)
+        flush(engine, {min(records): b"again"}, 2)
+        engine.reclaim()
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
+        flush(engine, written := scattered(rng, 20), 3)
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=room_bytes))
+        engine.reclaim()
+        assert engine.scan(b"", b"\xff", 999) == sorted((records | {min(records): b"again"} | written).items())
+    assert max(compaction_outputs(tmp_path)) <= room_bytes / 2
+
+
 def test_large_files_from_before_raise_the_reserve_until_there_is_room_to_divide_them(tmp_path, monkeypatch):
     rng, room_bytes, usage = random.Random(0), MEGABYTE, shutil.disk_usage(tmp_path)
     with closing(Engines(tmp_path)) as engine:

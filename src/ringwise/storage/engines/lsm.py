@@ -325,6 +325,7 @@ class LsmEngine:
                 if not self._is_damaged:
                     del self._dropped[:flushed]
                     errors = self._number(_ERRORS)  # `compact_range` reports none
+                    self._divide_wide_tables()
                     self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
                     if self._number(_ERRORS) > errors:
                         with suppress(FlushFailed), _flushing(), self._noting_damage():
@@ -467,8 +468,9 @@ class LsmEngine:
         return self._db.property_int_value("rocksdb.base-level") or 0
 
     def _divide_wide_tables(self) -> None:
-        """Rewrites the files of an earlier release whose compaction into the next level could fill the disk.
+        """Rewrites the files whose compaction into the next level could fill the disk.
 
+        An earlier release makes such files, and so does a flush if a compaction outruns its `_keep_in_level_0`.
         A compaction into their own level ends each new file before it overlaps too much. A deletion from above causes one.
         """
         levels, free = self._ahead.levels(), free_bytes(self._path)
