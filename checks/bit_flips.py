@@ -36,8 +36,8 @@ from harness.trials import Parser, Trial
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import HINTS, is_page
+from ringwise.core.local.step_rows import STEPS
 from ringwise.core.status_conditions import SEE_STATUS
-from ringwise.core.store.step_rows import STEPS
 from ringwise.storage.engine import SUMMARY_KEYS
 
 PATIENCE_S = 300.0

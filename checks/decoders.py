@@ -74,13 +74,13 @@ from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace import named_slots
+from ringwise.core.local import step_rows
 from ringwise.core.operations import stream_groups, streams
 from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
-from ringwise.core.store import step_rows
 from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode_order
 from ringwise.core.transfer import restore
 from ringwise.core.transfer.restored_parts import parts_of
@@ -781,7 +781,7 @@ def peer_frame() -> Decoder:
     return Decoder(samples, decode, (FrameDamaged, Dropped), True, lambda data: frame(data[8:]))
 
 
-@covers("core/store/step_rows.py")
+@covers("core/local/step_rows.py")
 def vote_on_a_step() -> Decoder:
     row = step_rows.encode_row(step_rows.StoredStep(7, 0, 2, 3, BALLOT, CHUNKS[0]))
     return Decoder([row], step_rows.decode_row, IN_MESSAGE)

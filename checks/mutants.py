@@ -66,7 +66,7 @@ FILES = (
     "core/consensus/recovery.py",
     "core/consensus/inquiry.py",
     "core/consensus/acceptor.py",
-    "core/store/step_rows.py",
+    "core/local/step_rows.py",
     # The flush.
     "storage/memtable/flush.py",
     "storage/pages/flush.py",
@@ -78,7 +78,7 @@ FILES = (
     "storage/pages/reader.py",
     "storage/pages/free_list.py",
 )
-OF_STEPS = "core/consensus/", "core/store/step_"  # only racing steps reach most of these files
+OF_STEPS = "core/consensus/", "core/local/step_"  # only racing steps reach most of these files
 TESTS = (
     "tests/core",
     "tests/server/test_groups.py",

@@ -31,7 +31,7 @@ CORE = [
     "operations",
     "peers",
     "gossip",
-    "store",
+    "local",
     "transfer",
     "repair",
     "handoff",

@@ -17,9 +17,9 @@ from ringwise.cli.repair import repair
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
+from ringwise.core.local.interface import UNREADABLE
 from ringwise.core.peers.messages import LACKING, WriteReply
 from ringwise.core.repair.remote import Remote
-from ringwise.core.store.interface import UNREADABLE
 from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=100, repair_keys_per_s=1_000_000)

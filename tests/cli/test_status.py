@@ -25,7 +25,7 @@ from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.regrouping import regroup
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
-from ringwise.core.store.interface import Backlog
+from ringwise.core.local.interface import Backlog
 
 ONE_AT_A_TIME = Lock()  # `status` asks the members in threads
 

@@ -57,10 +57,10 @@ from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import KEY_AT, key_of, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import is_register
+from ringwise.core.local.step_rows import JOINT, STEPS, decode_row, steps_in
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.receipt import decode_receipt
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.store.step_rows import JOINT, STEPS, decode_row, steps_in
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of

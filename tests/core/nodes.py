@@ -20,10 +20,10 @@ from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.versions import is_dead
 from ringwise.core.errors import Failure, OverLimit, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
+from ringwise.core.local import counts
+from ringwise.core.local.interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.sink import Sink
-from ringwise.core.store import counts
-from ringwise.core.store.interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.sim.lockstep import LockstepCluster
 from ringwise.sim.nodes import document_of
 from ringwise.storage.walks.record_page import RecordPage

@@ -12,9 +12,9 @@ from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.record import alarms
+from ringwise.core.local.late_writes import LATE
 from ringwise.core.operations.table import Step
 from ringwise.core.status_conditions import SEE_STATUS
-from ringwise.core.store.late_writes import LATE
 from ringwise.core.topology_requests import LostMember
 
 pytestmark = pytest.mark.long

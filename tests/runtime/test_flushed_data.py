@@ -13,8 +13,8 @@ from ringwise.core.cluster.document_changes import flush
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS, key_of, split_storage_key
 from ringwise.core.keyspace.full_disks import Space
-from ringwise.core.store.late_writes import LATE
-from ringwise.core.store.step_rows import STEPS
+from ringwise.core.local.late_writes import LATE
+from ringwise.core.local.step_rows import STEPS
 from ringwise.runtime import flushed_data
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.settings import Settings

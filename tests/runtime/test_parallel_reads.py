@@ -8,7 +8,7 @@ import pytest
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.store.interface import READS_AT_ONCE
+from ringwise.core.local.interface import READS_AT_ONCE
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.store import Store

@@ -35,6 +35,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace.key_counts import BucketKeys
 from ringwise.core.keyspace.named_slots import NamedSlots
 from ringwise.core.keyspace.scan import Done, Page
+from ringwise.core.local.interface import Backlog
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach, WideStep, _OneDraft
 from ringwise.core.operations.table import Step, step_of
@@ -51,7 +52,6 @@ from ringwise.core.replication.reads.explain import ANSWERED, Copy, Explanation
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.interface import Backlog
 from ringwise.core.tombstones.backlog import Waiting
 from ringwise.core.topology_requests import LostMember
 from ringwise.core.transactions.batches import StepBatches

@@ -14,10 +14,10 @@ from ringwise.core.data.strings.pages import Pages
 from ringwise.core.events.expiries import ExpiryEvents
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.fibers import current
+from ringwise.core.local.long_steps import LongSteps
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.publishing_order import PublishingOrder
-from ringwise.core.store.long_steps import LongSteps
 from ringwise.sim.mixed import MixedSimulation, extras_of, run_mixed
 from ringwise.sim.patches import PAGE_BYTES
 

@@ -7,8 +7,8 @@ import pytest
 from tests.sim.day import KEYS, Day
 
 from ringwise.core.data.keys import key_of, split_storage_key
+from ringwise.core.local.lost_range import LostRange
 from ringwise.core.repair.refill import _RangeRefill
-from ringwise.core.store.lost_range import LostRange
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation

@@ -8,10 +8,10 @@ from tests.sim.planted import replace_operation, violates
 from ringwise.core.cluster import ring
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.leases.holder import Claim
+from ringwise.core.local.eviction import Eviction
+from ringwise.core.local.late_writes import LateWrites
 from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
-from ringwise.core.store.eviction import Eviction
-from ringwise.core.store.late_writes import LateWrites
 from ringwise.core.updates.updates import Updates
 from ringwise.server.transactions.one_step import OneStep
 from ringwise.sim import __main__ as command

@@ -8,7 +8,7 @@ from tests.sim.day import Day
 
 from ringwise.core import slices
 from ringwise.core.data.keys import is_page
-from ringwise.core.store.lost_range import LostRange
+from ringwise.core.local.lost_range import LostRange
 from ringwise.server.scripting.lua.interpreter import Interpreter
 from ringwise.sim.engine import ModelEngine
 from ringwise.sim.nemesis import Nemesis

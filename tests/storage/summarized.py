@@ -12,9 +12,9 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.local import counts
+from ringwise.core.local.interface import DueQuestion
 from ringwise.core.repair.merkle_tree import MerkleTree
-from ringwise.core.store import counts
-from ringwise.core.store.interface import DueQuestion
 from ringwise.storage.store import StoreConfig
 
 EVERY = b"\1" * ALL_SLOTS

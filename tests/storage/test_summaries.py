@@ -18,8 +18,8 @@ from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of, slot_of_ro
 from ringwise.core.data.keys import HINTS, POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.local.counts import SIZE_AT
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, leaf_of
-from ringwise.core.store.counts import SIZE_AT
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.store import StoreConfig
 from ringwise.storage.summaries import catch_up, deaths, scrub, summaries
@@ -329,7 +329,7 @@ def test_an_unreadable_record_differs_from_every_other() -> None:
     machine.worker.drain()
     assert results == [[(rkey, UNREADABLE)]]
     machine.engine.get_many = get_many  # type: ignore[method-assign]
-    machine.store.put(slot, rkey, None, record(b"healed"))  # as core/store/record_loader.py does
+    machine.store.put(slot, rkey, None, record(b"healed"))  # as core/local/record_loader.py does
     assert not machine.store.tree.ready[slot]
     machine.time_ms += 70_000.0
     machine.work()

@@ -9,6 +9,7 @@ from collections import deque
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core import turn_end
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ReadReply, WriteReply, encode
@@ -16,7 +17,6 @@ from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.replica import Replica
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.replication.writes.write import WriteCoordinator
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
 

@@ -19,6 +19,7 @@ from ringwise.core.fibers import Fibers
 from ringwise.core.glob import EVERY_KEY
 from ringwise.core.keyspace.quotas import Quotas
 from ringwise.core.keyspace.scan import Done
+from ringwise.core.local.interface import Store
 from ringwise.core.operations.table import Arguments, Step, step_of
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.scripts import Scripts
@@ -31,7 +32,6 @@ from ringwise.core.replication.routes import Routes
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
-from ringwise.core.store.interface import Store
 from ringwise.core.turn_clock import TurnClock
 
 

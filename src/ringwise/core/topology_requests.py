@@ -50,10 +50,10 @@ from ringwise.core.errors import (
     UnknownOutcome,
     VotersDown,
 )
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.healing import set_delay
 from ringwise.core.sink import Then
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 FLUSHES_MAX = 32  # half of the changes that may wait for Paxos; each is a round trip and a write to the disk

@@ -22,9 +22,9 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
+from ringwise.core.local.counts import total
 from ringwise.core.node import Node
 from ringwise.core.peers.backup_stages import CUT, PAUSED
-from ringwise.core.store.counts import total
 from ringwise.runtime import log
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.last_backups import read_last_backups, write_last_backups

@@ -27,8 +27,8 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
 from ringwise.core.gossip.packets import State
+from ringwise.core.local.counts import Counts
 from ringwise.core.node import Node
-from ringwise.core.store.counts import Counts
 from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.http import HttpServer

@@ -41,11 +41,11 @@ from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.local.interface import READS_AT_ONCE
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.interface import READS_AT_ONCE
 from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
 from ringwise.runtime.admission import Admission

@@ -13,7 +13,7 @@ from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, Branch
 from ringwise.core.data.keys import POSITION_BITS, is_btree_row, is_page
-from ringwise.core.store.lost_range import LostRange
+from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import BlockDamaged, FlushFailed, ReadFailed
 from ringwise.storage.integrity.damage import Damage

@@ -20,7 +20,7 @@ from ringwise.sim.link import MemoryLink
 from ringwise.sim.nodes import EPOCH_MS, build_node
 
 if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
-    from ringwise.core.store.interface import Store
+    from ringwise.core.local.interface import Store
 
 S = TypeVar("S", bound="Store")
 

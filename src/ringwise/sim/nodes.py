@@ -18,8 +18,8 @@ from ringwise.core.slices import Slices
 from ringwise.server.commands.table import forwarded_commands, part_commands
 
 if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
+    from ringwise.core.local.interface import Store
     from ringwise.core.replication.merge_functions import Merger
-    from ringwise.core.store.interface import Store
 
 N = TypeVar("N", bound=Node)
 

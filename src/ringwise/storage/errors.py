@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.store.interface import LogFailed
+from ringwise.core.local.interface import LogFailed
 
 
 class StorageError(Exception):

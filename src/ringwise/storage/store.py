@@ -28,9 +28,9 @@ from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_k
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
+from ringwise.core.local.interface import Backlog, LogFailed
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.interface import Backlog, LogFailed
 from ringwise.storage.disk import Disk, StartSync
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
@@ -102,7 +102,7 @@ class StoreConfig:
 
 
 class Store(Records, StoreLog):
-    """The constructor opens the store, and replays the commit log. `core/store/interface.py` has the interface."""
+    """The constructor opens the store, and replays the commit log. `core/local/interface.py` has the interface."""
 
     def __init__(
         self,

@@ -9,9 +9,9 @@ from tests.core.transcript import Scene
 from ringwise.core.consensus import vote_loader
 from ringwise.core.consensus.joint_votes import JointVotes
 from ringwise.core.consistency import EVERYWHERE, LOCAL
+from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import BulkGroup, PrepareStep, UnlockGroups
-from ringwise.core.store.step_rows import STEPS
 from ringwise.core.transactions import voting
 from ringwise.core.transactions.voter import Grip
 

@@ -28,12 +28,12 @@ from ringwise.core.data.types import or_set as sets
 from ringwise.core.errors import Failure
 from ringwise.core.handoff.hints import BUCKET, HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
 from ringwise.core.peers.requests import Peers
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.shared_state import SharedState, TopologyChange
 from ringwise.core.turn_clock import TurnClock
 from ringwise.sim.link import MemoryLink
 from ringwise.sim.nodes import document_of

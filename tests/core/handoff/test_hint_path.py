@@ -20,10 +20,10 @@ from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of
 from ringwise.core.handoff import hints
 from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS, LOAD_TRIES_MAX, SLOTS_LOADED
+from ringwise.core.local.interface import NamesCallback
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
-from ringwise.core.store.interface import NamesCallback
 
 ROWS = [*keys(True, 2), *keys(False, 2)]
 EVENTS = ("write", "write", "tick", "tick", "connect", "cut", "take", "take half", "refuse", "ignore")

@@ -15,11 +15,11 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.handoff.hints import FRAME_BYTES
+from ringwise.core.local.interface import NamesCallback
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replication.reads.explain import Explanation
-from ringwise.core.store.interface import NamesCallback
 
 
 def test_a_failed_or_acknowledged_frame_is_no_longer_under_way() -> None:

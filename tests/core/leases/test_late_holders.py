@@ -16,9 +16,9 @@ from ringwise.core.consensus.roll_call import RollCalls
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers.messages import Reserve
 from ringwise.core.replication.writes.quorum import WriteQuorum
-from ringwise.core.store.step_rows import STEPS
 from ringwise.core.updates.updates import Updates
 from ringwise.server.execute.group_read import _Reader
 

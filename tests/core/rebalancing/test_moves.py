@@ -16,8 +16,8 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, QUORUM, STRONG
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Refused
+from ringwise.core.local.interface import NamesCallback
 from ringwise.core.rebalancing import copy_search, scheduler, surplus_copies
-from ringwise.core.store.interface import NamesCallback
 
 
 def check(cluster: Cluster, count: int, value: bytes = b"v") -> None:

@@ -11,8 +11,8 @@ from ringwise.core.consensus import proposer
 from ringwise.core.consistency import ONE, QUORUM
 from ringwise.core.errors import Busy, QuorumNotReached, UnknownOutcome
 from ringwise.core.keyspace import key_counts
+from ringwise.core.local.counts import Counts
 from ringwise.core.replication.reads import pending
-from ringwise.core.store.counts import Counts
 from ringwise.server.commands.keys import keyspace
 from ringwise.server.execute import walk
 

@@ -6,7 +6,7 @@ from tests.core.transactions.bank import Bank
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says, script
 
-from ringwise.core.store.pending_rows import PendingRows
+from ringwise.core.local.pending_rows import PendingRows
 
 
 def torn_reads(nodes, keys, level, seeds):

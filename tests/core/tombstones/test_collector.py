@@ -545,7 +545,7 @@ def test_records_that_were_found_under_another_epoch_are_not_collected():
 
 
 def test_retired_key_epochs_do_not_pile_up(monkeypatch):
-    monkeypatch.setattr("ringwise.core.store.eviction.RETIRED_BYTES_MAX", 0)
+    monkeypatch.setattr("ringwise.core.local.eviction.RETIRED_BYTES_MAX", 0)
     cluster = cluster_of()
     dots = cluster.nodes[0].dots
     prefix = dots.prefix

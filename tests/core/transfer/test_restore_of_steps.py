@@ -12,8 +12,8 @@ from ringwise.core.data.collections.collection_sync import stub
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encoded
+from ringwise.core.local.step_rows import STEPS, decode_row, encode_row
 from ringwise.core.peers.chunks import decode_chunk, encode_rows
-from ringwise.core.store.step_rows import STEPS, decode_row, encode_row
 from ringwise.sim.backups import MediumSnapshot
 from ringwise.sim.engine import Medium
 from ringwise.storage.backups.backup import Backup

@@ -10,8 +10,8 @@ from ringwise.core.data.collections.indexed_collection import with_trees
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, is_page, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.local.journal import Journal
 from ringwise.core.operations.draft import Draft
-from ringwise.core.store.journal import Journal
 from ringwise.core.turn_end import TurnEnd
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS

@@ -20,6 +20,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_set_aside
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
@@ -38,7 +39,6 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.replication.replica import Replica
-from ringwise.core.store.shared_state import SharedState
 
 
 def _only_reads(question: PrepareStep | AcceptStep) -> bool:

@@ -32,6 +32,8 @@ from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import head_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.leases.poll import Poll, Polls
+from ringwise.core.local.shared_state import SharedState
+from ringwise.core.local.step_rows import as_late_write, with_change
 from ringwise.core.operations.group import Drafts, OutOfReach
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
@@ -48,8 +50,6 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.slices import paced
-from ringwise.core.store.shared_state import SharedState
-from ringwise.core.store.step_rows import as_late_write, with_change
 from ringwise.core.transfer.staged_copies import StagedCopies
 
 Phase = Enum("Phase", "NEW LOOKING PREPARING PROMISED ACCEPTING CHOSEN ENDED")

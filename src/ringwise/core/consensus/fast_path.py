@@ -34,12 +34,12 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Fiber, current
 from ringwise.core.leases.holder import Prepare
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 FRAME_STEPS_MAX = 250
 

@@ -19,11 +19,11 @@ from ringwise.core.consistency import EACH, MAJORITY, without_fallbacks
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import CHECKSUM, Dot
 from ringwise.core.errors import Busy, Failure
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.receipts import asks_later
 from ringwise.core.sink import Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 OVERTAKEN = "another update of the key has come first, nothing was done; try again"
 _TAKEN, _DROPPED, _UNTOLD = b"+", b"-", b"?"

@@ -18,10 +18,10 @@ from msgspec import Struct
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import BulkGroup, NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.store.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 
 
 class Proposal(Protocol):

@@ -1,4 +1,4 @@
-"""Hands late writes (core/store/late_writes.py) over to their linearizable keys (V10).
+"""Hands late writes (core/local/late_writes.py) over to their linearizable keys (V10).
 
     linearizable read ─▶ has the key seen the state? ─ yes ──────────────────────────────────────▶ the row is deleted
                                                      └ no ─▶ the agreed operation `merge_late` ──────┘
@@ -19,10 +19,10 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, is_memory_row, key_of
 from ringwise.core.data.merging.versions import has_seen_all
+from ringwise.core.local.late_writes import written_row
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.sink import OUTLINE, Then
-from ringwise.core.store.late_writes import written_row
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 UNDER_WAY_MAX = 64  # keys: a millisecond or two of the event loop

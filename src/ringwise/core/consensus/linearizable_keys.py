@@ -26,12 +26,12 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Busy, Failure, NoMajority, ReadNotAnswered, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Work
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import MARK, Step, step_of
 from ringwise.core.replication.routes import Run
 from ringwise.core.replication.shown import Shown
 from ringwise.core.sink import NULL_SINK, Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 NOT_READ = "the owners have not agreed on the state of the key, nothing was changed; try again"
 About: TypeAlias = Callable[[], Collection[bytes] | None]  # as in reads/batch.py

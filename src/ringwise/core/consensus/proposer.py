@@ -31,12 +31,12 @@ from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Cause, Failure, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import DECIDE, HAS_PLACED
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.slices import PACED_AT_ONCE
-from ringwise.core.store.shared_state import SharedState
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
 CHANGES_BEFORE_LOCK = 3  # When its keys have changed so often under a run, plain SETs have to wait (R20).

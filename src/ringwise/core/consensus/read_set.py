@@ -25,6 +25,7 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Abandoned, Busy, Cause, Failure, Interrupted, Refused
 from ringwise.core.fibers import Future, Work, current, wait, wait_for_each
 from ringwise.core.keyspace.scan import Page
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import (
     Aborted,
@@ -40,7 +41,6 @@ from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
-from ringwise.core.store.shared_state import SharedState
 
 # Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
 CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024

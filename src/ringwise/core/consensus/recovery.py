@@ -22,9 +22,9 @@ from ringwise.core.consensus.vote_table import SETTLED, GroupVotes, lane_of
 from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 CHECKED_MAX = 400  # groups at once: about a millisecond

@@ -18,10 +18,10 @@ from math import inf
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import LOCAL, Level
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Present, RollCall, encode
 from ringwise.core.replication.writes.batch import WriteRequest
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 ROOM = 1024  # stamps above t, for the further writes of the steps that share a reservation
 

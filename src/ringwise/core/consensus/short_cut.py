@@ -13,10 +13,10 @@ from ringwise.core.consensus.read_set import CHANGES_BYTES_MAX
 from ringwise.core.consensus.step_records import size_of_change
 from ringwise.core.errors import Abandoned, Failure, Interrupted
 from ringwise.core.fibers import Fiber
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 
 def needs_fiber(hold: Hold, record: bytes) -> bool:

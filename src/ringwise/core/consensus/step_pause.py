@@ -7,7 +7,7 @@ before the first cut, it is whole in the snapshots, or pending in that of its ho
 from __future__ import annotations
 
 from ringwise.core.fibers import Work
-from ringwise.core.store.long_steps import LongSteps
+from ringwise.core.local.long_steps import LongSteps
 
 
 class StepPause:

@@ -8,8 +8,8 @@ from functools import partial
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS, POSITION_BITS
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.store.step_rows import (
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.step_rows import (
     JOINT,
     STEPS,
     StoredStep,

@@ -35,12 +35,12 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, rkeys_in
 from ringwise.core.peers.messages import (
     BulkGroup,
 )
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.store.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.timers import Signal
 
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second

@@ -17,12 +17,12 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import has_mark, refuses
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Flushed
+from ringwise.core.local.proposals import Proposals
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
-from ringwise.core.store.proposals import Proposals
-from ringwise.core.store.shared_state import SharedState
 
 NOT_STORED = "a key has changed its kind meanwhile; try again"
 

@@ -13,9 +13,9 @@ from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.events.setting import published_by
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.replication.forwarding import Forwarding
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.quiescence import GENERATIONS
 from ringwise.core.updates.updates import Updates

@@ -23,8 +23,8 @@ from ringwise.core.data.merging.field_times import Expired, field_expires_betwee
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import Timer
 
 KEPT_MS = 15_000  # longer than it takes to notice that an owner is gone

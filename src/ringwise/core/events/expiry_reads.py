@@ -15,10 +15,10 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import STRONG
 from ringwise.core.errors import Failure
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.updates.updates import Updates
 
 Then: TypeAlias = Callable[[bytes | None], None]  # gets the record; None if the read has failed

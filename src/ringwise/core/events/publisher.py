@@ -26,10 +26,10 @@ from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.kinds import DEL, EVICTED, EXPIRED, FIELDS_EXPIRED, KEY_MISS, MOVE_FROM, MOVE_TO, Event, Look
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import KeyEvent, NodeId
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.sink import NULL_SINK, Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 MOVE_TIMEOUTS = 0.5  # so long `move_to` waits: the deletion may fail, or another node may publish it
 _OF_EXPIRY = {Expired.KEY: [EXPIRED], Expired.FIELDS: [FIELDS_EXPIRED], Expired.LAST_FIELDS: [FIELDS_EXPIRED, DEL]}

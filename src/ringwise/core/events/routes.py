@@ -23,6 +23,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
@@ -32,7 +33,6 @@ from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.routes import Routes
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink, resume_write
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.updates.updates import Updates
 
 

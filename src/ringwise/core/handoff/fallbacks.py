@@ -22,10 +22,10 @@ from ringwise.core.cluster.machines import Machine, failure_domain, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import OWNER_IS_UP, FallbackRead, NodeId, ReadReply, encode
 from ringwise.core.peers.silence import SilentPeers
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked again
 

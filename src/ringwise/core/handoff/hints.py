@@ -50,15 +50,15 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure, Overloaded
+from ringwise.core.local.late_writes import LATE
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply, encode
 from ringwise.core.peers.tally import new_positions
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.store.late_writes import LATE
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.store.step_rows import STEPS
 from ringwise.core.timers import SOON
 
 BUCKET = HINTS
@@ -319,7 +319,7 @@ class HintedHandoff(NodeProtocol):
 
         def done(error: Failure | None = None) -> None:
             self._fetching.discard(rkey)
-            # If the copy is lost, the node has a new incarnation (core/store/record_loader.py), so its dots do not matter.
+            # If the copy is lost, the node has a new incarnation (core/local/record_loader.py), so its dots do not matter.
             if error is not None and not isinstance(error, Overloaded):
                 self._unreadable.add(rkey)
 

@@ -14,8 +14,8 @@ from operator import xor
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.local.counts import SIZE_AT, Counts, total, unpack
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.counts import SIZE_AT, Counts, total, unpack
 
 
 class Sample(NamedTuple):

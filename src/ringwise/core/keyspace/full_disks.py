@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from ringwise.core.consistency import LOCAL
 from ringwise.core.keyspace.quotas import Quotas
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DiskReport, NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 
 AMPLE, LOW, FULL = range(3)  # These are the levels of a disk. They travel in a DiskReport.
 LOW_SHARE = 1 / 8  # Disks that fill together differ by less than this share of what they store and reserve.

@@ -21,11 +21,11 @@ from typing import NamedTuple
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import LOCAL, MAJORITY, ONE, Level
 from ringwise.core.keyspace.census import Census, Report, Sample, samples_of
+from ringwise.core.local.counts import Counts, total
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import KeyCounts, NodeId
 from ringwise.core.slices import PACED_AT_ONCE
-from ringwise.core.store.counts import Counts, total
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 FRESH_MS = 250.0  # INFO uses a younger count again
 SILENT_MS = 500.0  # then a count goes without the owners that have not answered

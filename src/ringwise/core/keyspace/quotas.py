@@ -13,10 +13,10 @@ from math import ceil, inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.keyspace.key_counts import KeyCounter
+from ringwise.core.local.counts import Counts
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BucketFull
-from ringwise.core.store.counts import Counts
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 
 BETWEEN_COUNTS_MS = 200  # each takes every owner a few milliseconds
 PAUSE_MS_MIN, PAUSE_MS_MAX = 500, 5_000  # between two counts of one bucket

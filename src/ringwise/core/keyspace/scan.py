@@ -38,6 +38,8 @@ from ringwise.core.data.record import head_of, size_of
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.glob import EVERY_KEY, matcher
 from ringwise.core.keyspace.verdicts import ByOwner, DeadCopies, Names, agreed, verdict_on
+from ringwise.core.local.pending_rows import keys_in
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
@@ -46,8 +48,6 @@ from ringwise.core.replication.reads.pending import waits_for_transactions
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Collector, Then
 from ringwise.core.slices import paced
-from ringwise.core.store.pending_rows import keys_in
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 
 # With more members than this, a page asks only the owners of some slots, so that it does not disturb all of them.
 MEMBERS_ASKED_MAX = 8

@@ -29,11 +29,11 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
+from ringwise.core.local.eviction import Eviction
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
-from ringwise.core.store.eviction import Eviction
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)

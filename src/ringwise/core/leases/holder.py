@@ -23,11 +23,11 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, Settled, SettledStep, Vouch, encode
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 
 KEYS_MAX = 500  # that a frame reserves, and as many that it releases (B3)
 CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the nearest

@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from ringwise.core import turn_end
 from ringwise.core.cluster.quorum import LOST, PENDING, WON
 from ringwise.core.consistency import Level
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import AcceptStep, Answer, NodeId, PrepareStep, StepQuestions, StepVotes, encode
 from ringwise.core.peers.requests import Peers
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 BYTES_A_TIMEOUT = 4 * 1024 * 1024  # a large question gets more time
 SHARED_MAX, SHARED_BYTES_MAX = 100, 2_000  # questions in a frame, and the size of each

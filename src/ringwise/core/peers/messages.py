@@ -756,7 +756,7 @@ class Silent(_Message, frozen=True, tag=120):
 
 
 class SlowDisk(_Message, frozen=True, tag=160):
-    """The syncs of the sender are slow (core/store/slow_members.py)."""
+    """The syncs of the sender are slow (core/local/slow_members.py)."""
 
     sync_ms: int
 
@@ -769,7 +769,7 @@ class NextMove(_Message, frozen=True, tag=121):
 
 
 class BusySlots(_Message, frozen=True, tag=110):
-    """The sender is running long steps in these slots (core/store/long_steps.py)."""
+    """The sender is running long steps in these slots (core/local/long_steps.py)."""
 
     slots: list[int]
     slowness: float = 1.0  # The sender prolongs its own timeouts by this factor (B3).
@@ -826,7 +826,7 @@ class PartReply(Answer, frozen=True, tag=123):
 
 
 class GroupLock(msgspec.Struct, array_like=True):
-    """The groups that a transaction locks at one owner, by their hashes (core/store/locked_groups.py)."""
+    """The groups that a transaction locks at one owner, by their hashes (core/local/locked_groups.py)."""
 
     names: set[int]
     exclusive: set[int]  # The other names are shared with transactions that only read them.

@@ -64,7 +64,7 @@ class Peers:
         self.now = TurnClock(config.max_clock_offset_ms // 2, min(SLEEP_MS_MAX, config.update_lag_ms / 4))
         self.timers, self.turn = Timers(self.now), TurnEnd()
         self.late_one_answers = Signal()
-        self.suspects: set[NodeId] = set()  # These have given a slow answer since store/slow_members.py last looked.
+        self.suspects: set[NodeId] = set()  # These have given a slow answer since local/slow_members.py last looked.
         self.new_suspect = Signal()
         self._timer = self.timers.add(self._find_late, self.late_one_answers)
         self._lost_ms = -inf  # This is when the last link broke to a peer that was up, or when this node started.

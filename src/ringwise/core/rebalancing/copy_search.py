@@ -16,13 +16,13 @@ from itertools import chain, compress, count
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.job import Job
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.ranges import Range, ranges_of_slots
 from ringwise.core.repair.remote import Remote, SyncFailed
 from ringwise.core.repair.report import Reason
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 PAGE_KEYS = 200  # a fraction of a millisecond here and at the owners
 RETRY_MS = 500.0

@@ -23,10 +23,10 @@ from ringwise.core.cluster.slot_moves import is_to_plan
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.rebalancing.copy_search import HINTS_MS, CopySearch
 from ringwise.core.sink import Sink, Then
-from ringwise.core.store.shared_state import SharedState
 
 
 class GivenUpSlots(CopySearch):

@@ -17,10 +17,10 @@ from ringwise.core.cluster.document import Document, Member, NodeId, names_of
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.errors import Overloaded
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Absence
 from ringwise.core.rebalancing.healing import Remedy, can_refill, claimed_by, is_upgrading, next_step, set_delay
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 INTERVAL_MS = 1_000.0
 COUNTED_MS_MAX = 1_500.0  # Of a longer interval, the rest was a pause of this node.

@@ -43,13 +43,13 @@ from ringwise.core.cluster.slot_moves import (
 )
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.merging import register
+from ringwise.core.local.late_writes import written_row
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NextMove, NodeId
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.repair.bootstrap import Bootstrap
-from ringwise.core.store.late_writes import written_row
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 PAUSE_MS = 100.0  # between two looks at a change of the members
 # A member that was declared lost may have been started by mistake; after this time, it is taken to stay.

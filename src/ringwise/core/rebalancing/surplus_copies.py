@@ -17,9 +17,9 @@ from operator import and_
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.rebalancing.copy_search import HINTS_MS, CopySearch
-from ringwise.core.store.shared_state import SharedState
 
 # After a change of the owners: others often follow, and each begins the search anew. The nodes begin one after another, because
 # each needs some milliseconds.

@@ -29,6 +29,8 @@ from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.local.eviction import Eviction
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import DIGEST_BYTES, NodeId
 from ringwise.core.repair.comparison import DifferingKey, Finding
 from ringwise.core.repair.hash_responder import HashResponder
@@ -41,8 +43,6 @@ from ringwise.core.repair.ranges import Range
 from ringwise.core.repair.remote import Remote, SyncFailed
 from ringwise.core.repair.report import Reason, RoundReport
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.store.eviction import Eviction
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.catch_up import CatchUp
 
 QUESTIONS_AT_ONCE = 8  # questions between two runs of the timers

@@ -31,6 +31,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.comparison import DifferingKey
@@ -42,7 +43,6 @@ from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.repair.ranges import Range
 from ringwise.core.repair.remote import Remote, SyncFailed, cannot_copy
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 from ringwise.core.transfer.catch_up import CatchUp
 

@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
+from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.ranges import Range
 from ringwise.core.repair.remote import Remote
 from ringwise.core.repair.report import Reason
-from ringwise.core.store.shared_state import NodeProtocol
 
 
 class DifferingKey(NamedTuple):

@@ -7,7 +7,7 @@ other donors, and the engine would have to merge them. A *window* of slots fills
 from __future__ import annotations
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.store.interface import Store
+from ringwise.core.local.interface import Store
 
 FIRST_SLOTS = 32
 GROWTH_MAX = 32  # from one window to the next, because few keys tell little about the others

@@ -16,12 +16,12 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import USUAL_KEY_BYTES, is_memory_row, slots_of_range
 from ringwise.core.data.plain_records import are_plain
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
 from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAVES
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait

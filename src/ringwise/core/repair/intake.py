@@ -30,9 +30,9 @@ from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import CHECKSUM, is_intact, is_ordinary_state, size_of
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
+from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.repair.job import Job
-from ringwise.core.store.shared_state import NodeProtocol
 from ringwise.core.transfer.catch_up import TRANSFERS_MAX, CatchUp
 
 LOADS_MAX = 100  # at once

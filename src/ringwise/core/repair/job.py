@@ -14,7 +14,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from ringwise.core.fibers import Cancelled, Future
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 T = TypeVar("T")

@@ -20,6 +20,8 @@ from ringwise.core.data.keys import extra_room_of, is_memory_row
 from ringwise.core.data.merging.linearizable import has_mark
 from ringwise.core.data.merging.register import decode, is_register
 from ringwise.core.data.record import CHECKSUM, size_of
+from ringwise.core.local.interface import UNREADABLE
+from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.repair.comparison import DifferingKey
@@ -27,8 +29,6 @@ from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.repair.remote import SyncFailed
 from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.store.interface import UNREADABLE
-from ringwise.core.store.shared_state import NodeProtocol
 
 DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds at the greatest rate, 20 MB
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from math import inf
 
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 
 PAUSE_SHARE = 0.5  # of the time that an answer took
 BUSY_SHARE = 4.0  # of the time that it took longer than the fastest one

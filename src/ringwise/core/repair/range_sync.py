@@ -30,6 +30,7 @@ from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.plain_records import are_plain, have_own_checksums
 from ringwise.core.data.record import CHECKSUM, is_intact
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers.messages import DAMAGED, GROUPS, LEAVES, NOT_READY, OVERLOADED, ROOT, SLOTS, DigestsReply
 from ringwise.core.repair import merkle_tree
 from ringwise.core.repair.comparison import Comparison, DifferingKey, Finding
@@ -40,7 +41,6 @@ from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.ranges import Range, ranges_of, ranges_of_slots
 from ringwise.core.repair.remote import Remote, SyncFailed
 from ringwise.core.repair.report import Reason
-from ringwise.core.store.shared_state import NodeProtocol
 
 AT_ONCE = {SLOTS: 8, LEAVES: 16}  # groups or slots in a question: an answer has 1,024 hashes, or 9 KB
 CHILDREN = {SLOTS: GROUP_SLOTS, LEAVES: merkle_tree.LEAVES}  # hashes for each of these

@@ -1,7 +1,7 @@
 """Refills the ranges of rows that this node has lost with a damaged block (S4).
 
     for each lost range, with one other owner after another:
-        it lists its keys there, page by page ─▶ each one that is unknown here is fetched (core/store/record_loader.py)
+        it lists its keys there, page by page ─▶ each one that is unknown here is fetched (core/local/record_loader.py)
     enough owners have listed ─▶ a key that none of them has is absent ─▶ the store ends the range
 
 Enough owners meet each majority, so they know each key that a majority has acknowledged. Without them, as with N = 1, the range
@@ -23,14 +23,14 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import Work
+from ringwise.core.local.lost_range import LostRange
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.comparison import Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.job import Job
 from ringwise.core.repair.ranges import Range
 from ringwise.core.repair.remote import Remote, SyncFailed, cannot_copy
-from ringwise.core.store.lost_range import LostRange
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 LOADS_MAX = 32  # at once; each is a read of its own at other owners
 RETRY_MS = 1_000.0

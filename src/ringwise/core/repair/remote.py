@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import slots_of_range
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, DigestsReply, HashesReply, NodeId, ReadReply, WriteReply
@@ -19,7 +20,6 @@ from ringwise.core.repair.hash_responder import pack_slots
 from ringwise.core.repair.job import Job
 from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 A = TypeVar("A", bound=Answer)

@@ -15,9 +15,9 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.data.collections.indexed_collection import indexed_if_large, is_worth_an_index
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers.chunks import Chunk
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 LARGE_BYTES = 512 * 1024  # of such collections in one frame: some 7,000 short members
 

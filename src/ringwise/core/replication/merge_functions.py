@@ -22,10 +22,10 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
 from ringwise.core.data.types.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
 from ringwise.core.errors import Failure
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 SELF_MERGING_TYPES = {*COLLECTION_TYPES, ESTIMATE_TYPE}
 MERGES_MAX = 64  # at once, because each may take the worker its deadline

@@ -22,6 +22,7 @@ from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import receipt_key
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
 from ringwise.core.operations.table import (
@@ -40,7 +41,6 @@ from ringwise.core.operations.table import (
 from ringwise.core.replication.routes import Run
 from ringwise.core.replication.shown import Shown
 from ringwise.core.sink import Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 REPEATS_MAX = 3  # at once
 # Request timeouts for which an unknown outcome waits for late owners, and between two tries. By then, TCP has given a link up.

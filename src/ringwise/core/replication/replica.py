@@ -34,15 +34,15 @@ from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.eviction import Eviction
+from ringwise.core.local.proposals import has_found
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Read, ReadReply, SpareWrite, SyncedWrite, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replication.large_writes import LARGE_BYTES, LargeWrites
-from ringwise.core.store.eviction import Eviction
-from ringwise.core.store.proposals import has_found
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.catch_up import BACKLOG_BYTES_MAX, CatchUp
 
 PATCH_FETCHES = 2  # the first may have been under way before the patch was made
@@ -102,7 +102,7 @@ class Replica(NodeProtocol):
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
-        self.synced_replies: list[tuple[Link, WriteReply | ReadReply]] = []  # these wait for store/synced_log.py
+        self.synced_replies: list[tuple[Link, WriteReply | ReadReply]] = []  # these wait for local/synced_log.py
         # Replies about keys that were loaded in this turn: one for each request.
         self.late_writes: dict[tuple[int, int], tuple[Link, WriteReply, Write]] = {}
         self.late_reads: dict[tuple[int, int, bool], tuple[Link, ReadReply, bool]] = {}

@@ -12,8 +12,8 @@ from itertools import compress
 from math import inf
 from typing import NamedTuple
 
-from ringwise.core.store import counts
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.local import counts
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 COUNT_MS = 2_000.0  # A bucket takes up to two milliseconds to count.

@@ -42,6 +42,8 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import extra_room_of
+from ringwise.core.local.interface import DueCallback
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     Answer,
@@ -54,8 +56,6 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.store.interface import DueCallback
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.backlog import DeadBacklog
 from ringwise.core.tombstones.expired_fields import ExpiredFields

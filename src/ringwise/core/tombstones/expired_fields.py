@@ -17,10 +17,10 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.errors import Failure
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.field_expiry import drop_expired
 from ringwise.core.operations.table import Step, name_of
 from ringwise.core.sink import Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.updates.updates import Updates
 
 UNDER_WAY_MAX = 8  # updates that begin at once

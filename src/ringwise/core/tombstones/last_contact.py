@@ -18,9 +18,9 @@ from typing import NamedTuple
 from ringwise.core.data.merging.linearizable import MARK_ACTOR
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 HUNG_TIMEOUTS = 10  # After so many request timeouts, no command waits for a late member any more (R19).
 _RUN = slice(10)  # An actor begins with the id and the incarnation of its node.

@@ -34,6 +34,8 @@ from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable
 from ringwise.core.data.merging.register import has_base, has_promise_after, is_register, without_state
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, ROWS
 from ringwise.core.errors import Failure
+from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -50,8 +52,6 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.sink import NULL_SINK
-from ringwise.core.store.interface import DueCallback, DueQuestion, Remains
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 MEMBERS_AT_ONCE = 64  # of collections in pages, in one turn

@@ -20,8 +20,8 @@ from typing import Protocol
 
 from ringwise.core import turn_end
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 GENERATIONS = 3

@@ -33,6 +33,7 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.fibers import wait
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import origin_of
 from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.core.peers.link import Link
@@ -50,7 +51,6 @@ from ringwise.core.repair.job import Job
 from ringwise.core.repair.remote import Remote, SyncFailed
 from ringwise.core.repair.report import Reason
 from ringwise.core.sink import Then
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.tombstones.last_contact import Contact, LastContacts, Outage
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier

@@ -17,7 +17,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.tombstones.local_tombstones import DeadRecord
 
 WAITING_MAX = 64  # collections, whose states stay in memory. Then the collector looks for no more

@@ -23,9 +23,9 @@ from typing import Protocol
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, extra_room_of, key_of
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Changed, KeyChange, NodeId, Watch, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.timers import SOON
 from ringwise.core.tracking.discard import Discarded
 from ringwise.core.tracking.watched_keys import OF_EXPIRY, OF_PREFIX, WatchedKeys

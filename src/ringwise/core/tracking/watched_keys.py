@@ -18,10 +18,10 @@ from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory
 from ringwise.core.data.merging.field_times import Expired, expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.peers.chunks import rkeys_in
 from ringwise.core.peers.messages import ANY_BUCKET, Changed, KeyChange, NodeId, Watch
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.tracking.discard import Discarded
 
 KEYS_MAX = 300_000  # of all watchers, in about 75 MB. Beyond it, the oldest ones are reported as changed

@@ -18,12 +18,12 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import WHOLE_OR_NOT, Cause, Failure, OverLimit, UnknownOutcome
 from ringwise.core.fibers import Future
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.long_change import too_much
 from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import BulkGroup, NodeId
 from ringwise.core.slices import paced, paced_if_many
-from ringwise.core.store.shared_state import SharedState
 from ringwise.core.transactions.copies import OwnCopies
 from ringwise.core.transactions.orders import Expired
 

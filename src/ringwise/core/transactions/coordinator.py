@@ -36,12 +36,12 @@ from ringwise.core.errors import (
     UnknownOutcome,
 )
 from ringwise.core.fibers import Future, Work, wait
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.messages import ABORT, ORDER, RELEASE, NodeId, PartReply, PartRequest
 from ringwise.core.replication.forwarding import OWNER_TROUBLE
 from ringwise.core.replication.routes import Routes
 from ringwise.core.sink import Then
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.batches import StepBatches
 from ringwise.core.transactions.contended import ContendedGroups
 from ringwise.core.transactions.copies import FetchedCopies

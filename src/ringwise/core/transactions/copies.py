@@ -16,9 +16,9 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Aborted, Drafts
-from ringwise.core.store.shared_state import SharedState
 from ringwise.core.transactions.orders import Conflict, Terms
 
 KEYS_AT_ONCE = 250  # So many are loaded together.

@@ -10,8 +10,8 @@ from itertools import chain, islice
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.errors import QuorumNotReached
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.shared_state import SharedState
 
 KEYS_SEEN_MAX = 64
 

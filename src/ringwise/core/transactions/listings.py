@@ -20,8 +20,8 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.phantoms import NOTED_MAX
 from ringwise.core.errors import Busy, Flushed, QuorumNotReached
 from ringwise.core.fibers import wait_for_each
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import ABORT, ALIVE, WATCH, PartRequest
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.requests import Contacts, PartRequests, Reply
 
 SHARED_ROUNDS = 2  # Each further round of a watch keeps other steps back.

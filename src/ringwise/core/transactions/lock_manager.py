@@ -21,10 +21,10 @@ from operator import attrgetter
 
 from ringwise.core import turn_end
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.locked_groups import lock_name
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
-from ringwise.core.store.locked_groups import lock_name
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.timers import SOON
 from ringwise.core.updates.updates import Updates
 

@@ -15,12 +15,12 @@ from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.fibers import Future, Work
+from ringwise.core.local.locked_groups import lock_name
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
 from ringwise.core.slices import paced_if_many
-from ringwise.core.store.locked_groups import lock_name
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.lock_manager import LockManager
 
 RENEWAL_SHARE = 0.25  # A lock is renewed after this share of a request timeout.

@@ -14,11 +14,11 @@ from msgspec import msgpack
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, TooLate
 from ringwise.core.events.publisher import KeyEvents
+from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.operations.group import Drafts
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ALIVE, RELEASE, WORKING, NodeId, PartReply, PartRequest, encode
 from ringwise.core.replication.routes import Routes
-from ringwise.core.store.shared_state import NodeProtocol
 from ringwise.core.transactions.orders import ABORTED, ItemRunner, Order, Refusal, Terms, decode_order
 from ringwise.core.transactions.part import Part
 from ringwise.core.transactions.recovery import OLD_SHARE, resolve

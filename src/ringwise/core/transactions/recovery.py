@@ -16,11 +16,11 @@ from ringwise.core.consistency import LINEARIZABLE, STRONG, Level
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Future, wait_for_each
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import DECIDE, HAS_PLACED, READ_LATEST, Step
 from ringwise.core.replication.receipts import asks_later
 from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Sink, Then
-from ringwise.core.store.shared_state import SharedState
 
 OLD_SHARE = 0.5  # After this share of a tombstone's least time, a transaction holds up the collection (V8).
 STEPS_AT_ONCE = 64  # So many take a few milliseconds of a turn.

@@ -9,6 +9,7 @@ from typing import ClassVar, TypeAlias
 from msgspec import structs
 
 from ringwise.core.errors import Failure
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
     ABORT,
@@ -22,7 +23,6 @@ from ringwise.core.peers.messages import (
     PartRequest,
     encode,
 )
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transactions.recovery import OLD_SHARE
 from ringwise.core.transactions.voter import RENEWAL_SHARE

@@ -16,11 +16,11 @@ from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
 from ringwise.core.leases.granter import BULK_ID
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 RENEWAL_SHARE = 0.25  # A lease is renewed after this share of a request timeout.
 

@@ -25,10 +25,10 @@ from ringwise.core.consistency import EACH, EVERYWHERE, Level
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.errors import Busy, Flushed, WritesStopped
 from ringwise.core.fibers import Future, wait
+from ringwise.core.local.proposals import withdraw
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
-from ringwise.core.store.proposals import withdraw
-from ringwise.core.store.shared_state import SharedState
 from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, Group
 from ringwise.core.transactions.orders import ABORTED, LOST, UNABLE, Conflict, Terms
 from ringwise.core.transactions.voter import Grip, Voter

@@ -28,11 +28,11 @@ from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString, is_paged
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, ReadReply, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.fetch_responder import FetchResponder
 from ringwise.core.transfer.staged_copies import StagedCopies
 from ringwise.core.transfer.tree_transfer import Transfer, Transferred, Work

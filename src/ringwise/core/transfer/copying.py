@@ -22,12 +22,12 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, WritesStopped
 from ringwise.core.fibers import Work
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, FindStaged, NodeId, StagedReply, StagePart, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, StagedCopies
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait

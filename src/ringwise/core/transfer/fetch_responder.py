@@ -16,10 +16,10 @@ from ringwise.core.data.collections.collection_supplement import supplement
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Fetch, FetchReply, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 PAGE_BYTES = 128 * 1024  # a fraction of a millisecond for either node, and other frames pass between two pages
 SUPPLEMENT_MS = 5_000.0  # after so long without a question, a supplement is dropped

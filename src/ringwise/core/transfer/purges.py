@@ -18,8 +18,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.catch_up import CatchUp
 
 

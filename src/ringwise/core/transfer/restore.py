@@ -26,8 +26,8 @@ from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, is_ordinary_state, size_of
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.chunks import Chunk, encode_rows
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.restored_parts import Assembly, Part, parts_of
 from ringwise.core.transfer.tree_transfer import LOGGED_BYTES_MAX
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX

@@ -19,11 +19,11 @@ from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import FindStaged, StagedReply, StagePart, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 KEPT_TIMEOUTS = 60  # request timeouts without a part
 LOOK_MS = 50  # until a copy that was placed gives up its memory

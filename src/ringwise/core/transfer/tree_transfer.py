@@ -29,7 +29,7 @@ from ringwise.core.data.merging.long_join import (
     parts_of_purge,
 )
 from ringwise.core.errors import Failure, RecordDamaged
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 
 T = TypeVar("T")
 

@@ -23,10 +23,10 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import state_in_register
 from ringwise.core.data.types import or_stream
 from ringwise.core.data.types.or_map import KINDS
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.peers.requests import Peers
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 TELL_MS = 1_000
 FORGET_MS = 3 * TELL_MS + TELL_MS // 2  # a node tells its lines again two periods after the last agreement

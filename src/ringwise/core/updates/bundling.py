@@ -17,12 +17,12 @@ from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import Hold, Waiting
 from ringwise.core.consistency import QUORUM, STRONG
 from ringwise.core.errors import Failure, UnknownOutcome
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.bundle import Bundle, decode_replies
 from ringwise.core.operations.table import BUNDLE, COMMANDS
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 CONTENDED_STEPS_MIN = 3  # that have waited together for another holder. For fewer, a receipt costs more than it saves
 SENT_FOR_MS = 500  # afterwards, this node finds out whether the key is still contended

@@ -9,8 +9,8 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.hold import RELEASED, RESERVING, Hold, Waiting
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Abandoned, Busy, NoMajority, QuorumNotReached
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 # A step may wait so many request timeouts while its key or group is in use.
 # Across data centres, each holder takes several long round trips.

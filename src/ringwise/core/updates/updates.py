@@ -63,6 +63,7 @@ from ringwise.core.fibers import current
 from ringwise.core.leases.fence import Fence
 from ringwise.core.leases.granter import EVICTED, IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.leases.holder import Prepare, Reserving
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
@@ -71,7 +72,6 @@ from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.shown import Shown
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.sink import NullSink, Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.updates.bundling import Bundling
 from ringwise.core.updates.hold_timers import KEY_IS_BUSY, HoldTimers
 

@@ -30,9 +30,9 @@ from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.types.or_stream import is_for_all
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
 
 QUIET_MS = 500  # far longer than a Wake takes

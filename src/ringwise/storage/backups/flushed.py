@@ -23,8 +23,8 @@ from ringwise.core.cluster.document import NodeId
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_btree_row, key_of, split_storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, with_checksum
-from ringwise.core.store.late_writes import LATE, written_row
-from ringwise.core.store.step_rows import STEPS
+from ringwise.core.local.late_writes import LATE, written_row
+from ringwise.core.local.step_rows import STEPS
 from ringwise.storage.backups.snapshot_writer import SnapshotWriter
 from ringwise.storage.engine import Pairs
 from ringwise.storage.engines.engines import Engines

@@ -29,11 +29,11 @@ from ringwise.core.data.merging.conversion import lasting
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, refuses
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import encoded
+from ringwise.core.local.late_writes import LATE, written_row
+from ringwise.core.local.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.store.late_writes import LATE, written_row
-from ringwise.core.store.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.storage.backups.backup import Backup, prefixes_of
 from ringwise.storage.backups.joined_copies import joined
 from ringwise.storage.errors import StorageError

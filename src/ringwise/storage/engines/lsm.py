@@ -59,7 +59,7 @@ from rocksdict import (
 
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.errors import RecordDamaged
-from ringwise.core.store.lost_range import LostRange
+from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
 from ringwise.storage.engines.levels import COMPACTION_FILES, LevelSizes, level_sizes

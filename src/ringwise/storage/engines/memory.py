@@ -1,6 +1,6 @@
 """The `memory` engine, for caches: all records of a bucket are in memory, up to a limit in bytes (S7).
 
-    put ─▶ the bucket's entries, compressed ─▶ above the limit: `victim` ─▶ core/store/eviction.py removes it
+    put ─▶ the bucket's entries, compressed ─▶ above the limit: `victim` ─▶ core/local/eviction.py removes it
         └▶ memtable ─▶ flush ─▶ SSTables: the snapshot. Only a start reads it, in the background
 
 So a snapshot costs only what has changed since the last one, and scans, moves and backups need nothing of their own.

@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from ringwise.core.data.keys import HINTS, slots_of_range
-from ringwise.core.store.lost_range import LostRange
+from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.errors import BlockDamaged
 
 _TABLE = re.compile(r"/(\d+)\.sst")

@@ -16,8 +16,8 @@ from functools import partial
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import storage_key
+from ringwise.core.local.lost_range import LostRange
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.lost_range import LostRange
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Worker
 from ringwise.storage.errors import FlushFailed
 from ringwise.storage.memtable.checkpoints import Checkpoints
@@ -29,7 +29,7 @@ SLOTS_AT_ONCE = 1024
 
 
 class Healing:
-    """The `Losses` of one store (core/store/lost_range.py)."""
+    """The `Losses` of one store (core/local/lost_range.py)."""
 
     def __init__(
         self,

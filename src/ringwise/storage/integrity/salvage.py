@@ -23,7 +23,7 @@ from pathlib import Path
 
 from rocksdict import IngestExternalFileOptions, Options, Rdict, SstFileWriter
 
-from ringwise.core.store.lost_range import LostRange
+from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead

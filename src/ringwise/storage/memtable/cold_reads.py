@@ -43,7 +43,7 @@ from ringwise.core.data.record import (
     is_intact,
     memory_size_of,
 )
-from ringwise.core.store.interface import READS_AT_ONCE
+from ringwise.core.local.interface import READS_AT_ONCE
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cache import RecordCache
 

@@ -30,10 +30,10 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
 from ringwise.core.glob import Matches
 from ringwise.core.handoff.hints import BUCKET as HINTS
+from ringwise.core.local.counts import Counts
+from ringwise.core.local.interface import DigestsCallback, ExpiredCallback, NamesCallback, Remains
+from ringwise.core.local.lost_range import LostRange
 from ringwise.core.repair.merkle_tree import MerkleTree
-from ringwise.core.store.counts import Counts
-from ringwise.core.store.interface import DigestsCallback, ExpiredCallback, NamesCallback, Remains
-from ringwise.core.store.lost_range import LostRange
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.engines.memory import MemoryEngine
 from ringwise.storage.memtable.cache import SHARDS, RecordCache

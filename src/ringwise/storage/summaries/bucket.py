@@ -21,7 +21,7 @@ class SlotSummary(NamedTuple):
 
     leaves: int = 0  # as in `BucketTree.packed_leaves`
     root: int = 0
-    counts: int = 0  # packed (core/store/counts.py)
+    counts: int = 0  # packed (core/local/counts.py)
 
     @classmethod
     def of(cls, rkey: bytes, terms: int, counts: int) -> SlotSummary:

@@ -21,9 +21,9 @@ from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, COUNT_AT, FORM_AT, PLAIN
+from ringwise.core.local import counts
+from ringwise.core.local.counts import PLAIN_KEY, SIZE_AT
 from ringwise.core.repair.merkle_tree import HASH_SHIFT, term
-from ringwise.core.store import counts
-from ringwise.core.store.counts import PLAIN_KEY, SIZE_AT
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.bucket import SlotSummary

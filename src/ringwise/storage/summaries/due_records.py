@@ -25,9 +25,9 @@ from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.versions import is_dead, max_stamp
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
 from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.local import counts
+from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
 from ringwise.core.operations.internal_keys import is_internal_key
-from ringwise.core.store import counts
-from ringwise.core.store.interface import DueCallback, DueQuestion, Remains
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.remains import remains_of

@@ -21,7 +21,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, storage_k
 from ringwise.core.data.merging import field_times
 from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import UNDECODABLE
-from ringwise.core.store.interface import ExpiredCallback
+from ringwise.core.local.interface import ExpiredCallback
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.memtable.cold_reads import checked

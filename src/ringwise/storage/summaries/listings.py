@@ -19,9 +19,9 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
+from ringwise.core.local import counts
+from ringwise.core.local.interface import UNREADABLE, DigestsCallback, NamesCallback
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
-from ringwise.core.store import counts
-from ringwise.core.store.interface import UNREADABLE, DigestsCallback, NamesCallback
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables

@@ -17,8 +17,8 @@ from ringwise.core.data.merging.lifetime import Lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import is_dead
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, ROWS, Record, pack, unpack_general
-from ringwise.core.store import counts
-from ringwise.core.store.interface import Remains
+from ringwise.core.local import counts
+from ringwise.core.local.interface import Remains
 
 WHOLE_BYTES_MAX = 160  # a longer record is kept without its values
 ENTRY_BYTES, GONE_BYTES = 300, 90  # of memory, beside the bytes of key and record

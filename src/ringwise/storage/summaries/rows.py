@@ -19,8 +19,8 @@ import msgspec
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS
 from ringwise.core.data.record import UNDECODABLE
+from ringwise.core.local.counts import PACKED_BYTES
 from ringwise.core.repair.merkle_tree import LEAVES
-from ringwise.core.store.counts import PACKED_BYTES
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.summaries import expired

@@ -17,9 +17,9 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections import head as heads
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.data.merging.lifetime import NEVER
+from ringwise.core.local import counts
+from ringwise.core.local.interface import Backlog
 from ringwise.core.repair.merkle_tree import term
-from ringwise.core.store import counts
-from ringwise.core.store.interface import Backlog
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.listings import Entry, Listing, Listings
 from ringwise.storage.summaries.rows import Head

@@ -43,9 +43,9 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
+from ringwise.core.local import counts
+from ringwise.core.local.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.repair.merkle_tree import ALL_LEAVES, HASH_SHIFT, MerkleTree
-from ringwise.core.store import counts
-from ringwise.core.store.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 from ringwise.storage.summaries.deaths import DeathIndex

@@ -15,7 +15,7 @@ from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES
 from ringwise.core.data.plain_records import are_plain
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, ROWS, UNKNOWN, Indexed
 from ringwise.core.glob import Matches
-from ringwise.core.store.interface import DigestsCallback
+from ringwise.core.local.interface import DigestsCallback
 
 
 class RecordPage:

@@ -17,7 +17,7 @@ from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.glob import Matches
-from ringwise.core.store.interface import DigestsCallback, NamesCallback
+from ringwise.core.local.interface import DigestsCallback, NamesCallback
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.walks.record_page import RecordPage
 

@@ -39,7 +39,7 @@ from ringwise.core.data.keys import (
     rows_in,
     slots_of_range,
 )
-from ringwise.core.store.interface import NamesCallback
+from ringwise.core.local.interface import NamesCallback
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.walks.record_page import RecordPage

@@ -59,7 +59,7 @@ def has_mark(record: bytes) -> bool:
 
 
 def is_set_aside(record: bytes) -> bool:
-    """Whether it is an ordinary state that does not merge with a marked one, and becomes a late write (store/late_writes.py).
+    """Whether it is an ordinary state that does not merge with a marked one, and becomes a late write (local/late_writes.py).
     A large collection does merge: it is never copied, and only its changes travel."""
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False

@@ -17,12 +17,12 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data.keys import key_of
 from ringwise.core.errors import Failure, NotHere, ReadNotAnswered, UnknownOutcome
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import QUERY, Step
 from ringwise.core.peers.messages import ForwardedUpdate
 from ringwise.core.replication.forwarding import OWNER_TROUBLE, Forwarding, Tried
 from ringwise.core.replication.reads.batch import ReadBatch
 from ringwise.core.sink import MEMBERS, NULL_SINK, OUTLINE, OWN_COPY, FanOut, Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 KNOWN_MS = 1_000.0  # for so long, the reads of such a key go from a node without a copy to an owner at once
 HEDGES = 2  # of `hedge_ms`: the owner may need one itself

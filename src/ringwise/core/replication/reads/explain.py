@@ -15,10 +15,10 @@ from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure, NotReady
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ReadReply, encode
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 ANSWERED = "answered"
 DOWN = "down"

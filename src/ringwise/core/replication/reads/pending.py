@@ -17,11 +17,11 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY, STRONG, Level
 from ringwise.core.data.keys import key_of
 from ringwise.core.errors import Cause, Failure, ReadNotAnswered, UnknownOutcome
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import About, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import NULL_SINK, FanOut, Sink, Then
-from ringwise.core.store.shared_state import SharedState
 
 # Both are in request timeouts. The changes of a coordinator that has died end within three (R17).
 PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 4, 0.25

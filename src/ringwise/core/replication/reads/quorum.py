@@ -30,6 +30,7 @@ from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.link import Link
@@ -41,7 +42,6 @@ from ringwise.core.replication.reads.pending import PendingReads
 from ringwise.core.replication.reads.read_repair import ReadAgain, ReadRepair
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import MEMBERS
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.catch_up import CatchUp
 
 FETCHES_MAX = 3  # of a large collection from one owner for one read

@@ -24,6 +24,7 @@ from ringwise.core.data.merging.versions import is_partial
 from ringwise.core.data.record import COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.errors import Failure, NotHere, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.batch import OPEN
 from ringwise.core.replication.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.replication.forwarding import Forwarding
@@ -33,7 +34,6 @@ from ringwise.core.replication.reads.pending import PendingReads
 from ringwise.core.replication.reads.quorum import ReadQuorum
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import OWN_COPY, Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.transfer.catch_up import CatchUp
 
 

@@ -32,12 +32,12 @@ from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
 from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.marking import as_one_register
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import Names, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import NULL_SINK, NullSink, Sink, Then
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transfer.catch_up import CatchUp
 
 REPAIR_MS = (

@@ -23,10 +23,10 @@ from ringwise.core.consistency import Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.errors import Failure
+from ringwise.core.local.interface import Store
 from ringwise.core.replication.reads.batch import About
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import Sink
-from ringwise.core.store.interface import Store
 from ringwise.core.turn_clock import TurnClock
 
 KEYS_MAX = 10_000  # of one bucket

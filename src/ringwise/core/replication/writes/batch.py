@@ -25,12 +25,12 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.counter import is_value
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.batch import LATER, OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
 from ringwise.core.replication.batch_groups import GROUP_SHIFT, INTERNAL
 from ringwise.core.sink import Sink
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 # Slot, row key, checksum of the record before, record, and the sink with the writer's index.
 Row: TypeAlias = tuple[int, bytes, bytes, bytes, Sink, int]

@@ -26,6 +26,8 @@ from ringwise.core.errors import UnknownOutcome, as_unknown
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.proposals import has_found
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.batch import AWAITS_LOG, picker
@@ -39,8 +41,6 @@ from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches, Wri
 from ringwise.core.replication.writes.relay import RelaySender
 from ringwise.core.replication.writes.shadowed import ShadowedWrites
 from ringwise.core.sink import Then
-from ringwise.core.store.proposals import has_found
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.wire.frame import Frame
 
 

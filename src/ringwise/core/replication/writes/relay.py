@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, RelayReply, RelayWrite, Write, WriteReply, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replication.replica import Replica
 from ringwise.core.replication.writes.batch import WriteRequest
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 PATIENCE = 0.4  # request timeouts. Then there is still time to send the write directly
 

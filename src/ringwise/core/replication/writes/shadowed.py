@@ -30,11 +30,11 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import Dot, Sibling, head_of
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.replication.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.sink import Then
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 
 class ShadowedWrites(NodeProtocol):

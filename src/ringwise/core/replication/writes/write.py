@@ -44,6 +44,7 @@ from ringwise.core.errors import (
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import OFFERED
 from ringwise.core.replication.batch_groups import HEALTHY, NOT_BLIND
@@ -54,7 +55,6 @@ from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches
 from ringwise.core.replication.writes.quorum import WriteQuorum
 from ringwise.core.sink import Sink, resume_write
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 
 
 class Put(Protocol):

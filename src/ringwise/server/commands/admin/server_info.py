@@ -20,8 +20,8 @@ from ringwise.core.data.types.or_stream import is_for_group
 from ringwise.core.errors import Failure
 from ringwise.core.events.setting import normalized, with_key_events
 from ringwise.core.fibers import wait
+from ringwise.core.local.interface import Backlog
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
-from ringwise.core.store.interface import Backlog
 from ringwise.core.tombstones.backlog import Waiting
 from ringwise.server.access.categories import CATEGORIES
 from ringwise.server.commands.admin import statistics

@@ -22,7 +22,7 @@ from ringwise.core.data.record import head_of
 from ringwise.core.fibers import wait
 from ringwise.core.keyspace.named_slots import EVERY_SLOT
 from ringwise.core.keyspace.scan import Page
-from ringwise.core.store.counts import Counts
+from ringwise.core.local.counts import Counts
 from ringwise.server.commands.collections.pages import ScanOptions
 from ringwise.server.commands.keys.key_info import type_of
 from ringwise.server.errors import CommandError

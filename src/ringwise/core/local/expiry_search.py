@@ -8,7 +8,7 @@ from math import inf
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES
 from ringwise.core.data.merging.field_times import Expired
-from ringwise.core.store.interface import ExpiredCallback, Store
+from ringwise.core.local.interface import ExpiredCallback, Store
 from ringwise.core.timers import SOON, Timers
 
 SETTLE_MS = 100  # at most, until it takes up the writes that have come meanwhile

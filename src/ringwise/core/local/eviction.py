@@ -19,8 +19,8 @@ from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.timers import SOON
 
 EVICTIONS_MAX = 256  # in a turn, beside one for each key that the turn has added: three milliseconds

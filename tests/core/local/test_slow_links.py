@@ -4,9 +4,9 @@ from itertools import count
 
 import pytest
 from msgspec import structs
+from tests.core.local.slow_work import WORK
 from tests.core.nodes import Heard
 from tests.core.replacing import FAST
-from tests.core.store.slow_work import WORK
 from tests.core.transcript import Scene
 
 from ringwise.core.consistency import ALL, QUORUM

@@ -16,10 +16,10 @@ from itertools import chain
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import POSITION_BITS, key_of, position_of
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.local.interface import Store
 from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.peers.chunks import decode_chunk, rkeys_in
 from ringwise.core.slices import paced
-from ringwise.core.store.interface import Store
 from ringwise.core.timers import Timers
 
 DECODED_BYTES_MAX = 64 * 1024  # Larger changes count for all keys of their group.

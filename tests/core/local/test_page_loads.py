@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from ringwise.core.store.page_loads import PageLoads
+from ringwise.core.local.page_loads import PageLoads
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -23,11 +23,11 @@ from ringwise.core.data.keys import is_btree_row, split_storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged
 from ringwise.core.fibers import wait, wait_for_each
+from ringwise.core.local.interface import READS_AT_ONCE, Store
+from ringwise.core.local.journal import Journal
+from ringwise.core.local.page_loads import Job, PageLoads, Then
 from ringwise.core.sink import NullSink
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.interface import READS_AT_ONCE, Store
-from ringwise.core.store.journal import Journal
-from ringwise.core.store.page_loads import Job, PageLoads, Then
 
 LOADED_AT_ONCE = 250  # So many loads of one fiber are under way.
 

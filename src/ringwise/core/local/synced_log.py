@@ -11,7 +11,7 @@ from collections import deque
 
 from ringwise.core import turn_end
 from ringwise.core.fibers import Work
-from ringwise.core.store.interface import Store
+from ringwise.core.local.interface import Store
 from ringwise.core.turn_end import TurnEnd
 
 

@@ -16,21 +16,21 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import StampTooFar
 from ringwise.core.fibers import Fibers
 from ringwise.core.hybrid_clock import HybridClock, wall_of
+from ringwise.core.local.expiry_search import ExpirySearch
+from ringwise.core.local.guarded_keys import GuardedKeys
+from ringwise.core.local.interface import Store
+from ringwise.core.local.journal import Journal
+from ringwise.core.local.late_writes import LateWrites
+from ringwise.core.local.locked_groups import LockedGroups
+from ringwise.core.local.long_steps import LongSteps
+from ringwise.core.local.pending_rows import PendingRows
+from ringwise.core.local.proposals import Proposals
+from ringwise.core.local.record_loader import RecordLoader
+from ringwise.core.local.synced_log import SyncedLog
 from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.store.expiry_search import ExpirySearch
-from ringwise.core.store.guarded_keys import GuardedKeys
-from ringwise.core.store.interface import Store
-from ringwise.core.store.journal import Journal
-from ringwise.core.store.late_writes import LateWrites
-from ringwise.core.store.locked_groups import LockedGroups
-from ringwise.core.store.long_steps import LongSteps
-from ringwise.core.store.pending_rows import PendingRows
-from ringwise.core.store.proposals import Proposals
-from ringwise.core.store.record_loader import RecordLoader
-from ringwise.core.store.synced_log import SyncedLog
 
 
 class TopologyChange(NamedTuple):

@@ -15,8 +15,8 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging.field_times import Expired
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.store.counts import Counts
-from ringwise.core.store.lost_range import Losses
+from ringwise.core.local.counts import Counts
+from ringwise.core.local.lost_range import Losses
 
 T = TypeVar("T")
 

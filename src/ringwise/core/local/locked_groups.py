@@ -14,8 +14,8 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import group_row
 from ringwise.core.fibers import Work
+from ringwise.core.local.long_steps import LongSteps
 from ringwise.core.peers.messages import GroupLock
-from ringwise.core.store.long_steps import LongSteps
 
 RESUMED_AT_ONCE = 128  # So many operations take a few milliseconds to begin.
 

@@ -21,9 +21,9 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.linearizable import is_linearizable, is_set_aside
 from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
-from ringwise.core.store.interface import Store
-from ringwise.core.store.journal import Journal
-from ringwise.core.store.synced_log import SyncedLog
+from ringwise.core.local.interface import Store
+from ringwise.core.local.journal import Journal
+from ringwise.core.local.synced_log import SyncedLog
 from ringwise.core.timers import Signal
 
 LATE = bytes(NODE_ID_BYTES)  # the keys of these rows begin with it

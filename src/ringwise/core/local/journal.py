@@ -13,8 +13,8 @@ from ringwise.core.data.collections.indexed_collection import in_latest_snapshot
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.local.interface import LogFailed, Store
 from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
-from ringwise.core.store.interface import LogFailed, Store
 from ringwise.core.turn_end import TurnEnd
 
 CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk

@@ -1,11 +1,11 @@
 """R6: the others choose a member with a slow disk last. Here such a disk syncs only when the test says so."""
 
 import pytest
+from tests.core.local.slow_work import WORK
 from tests.core.replacing import FAST
-from tests.core.store.slow_work import WORK
 from tests.core.transcript import Scene
 
-from ringwise.core.store.slow_members import KNOWN_FOR_MS, TELL_EVERY_MS
+from ringwise.core.local.slow_members import KNOWN_FOR_MS, TELL_EVERY_MS
 
 
 def slow_down(scene, name):

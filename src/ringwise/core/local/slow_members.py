@@ -15,10 +15,10 @@ from bisect import bisect
 from math import inf
 
 from ringwise.core.fibers import Work
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.delays import PeerDelays
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, SlowDisk
-from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 TELL_EVERY_MS, KNOWN_FOR_MS = 500, 2_000
 GRADES_MS = 0, 250, 1_000  # These tell a busy member from one that hardly works, if several are slow.
