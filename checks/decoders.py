@@ -44,6 +44,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collections import (
     collection_excerpts,
@@ -145,7 +146,7 @@ def covers(*modules: str) -> Callable[[Callable[[], Decoder]], Callable[[], Deco
 
 ACTOR, OTHER_ACTOR = b"a" * 16, b"b" * 16
 RKEY = BucketIncarnation(0, 1).row_key(b"key")
-BALLOT = register.ballot_of(7, b"p" * 10)
+BALLOT = ballot_of(7, b"p" * 10)
 MEMBERS = [Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i) for i in (1, 2, 3)]
 SEGMENT = "commit-0000000001.log"
 # The parts of a message are decoded while the node handles it. These errors close the link (runtime/peers.py).

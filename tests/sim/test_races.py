@@ -8,7 +8,7 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.consensus.hold import Waiting
 from ringwise.core.consensus.proposer import Proposer
-from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import OUTBID, StepVote
 from ringwise.core.updates.updates import Updates

@@ -5,6 +5,7 @@ from tests.core.nodes import Cluster
 from tests.storage.snapshots import snapshot_of
 
 from ringwise.core.cluster.ring import slot_of
+from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.storage.backups.backup import Backup
@@ -17,7 +18,7 @@ from ringwise.storage.backups.reader import records_in
 )
 def test_a_restore_has_the_late_writes(tmp_path, has_register, is_row, stamp, shown):
     nodes = Cluster().nodes
-    rkey, ballot = nodes[0].bucket.row_key(b"k"), register.ballot_of(5, bytes(10))
+    rkey, ballot = nodes[0].bucket.row_key(b"k"), ballot_of(5, bytes(10))
     agreed = register.Register(ballot, ballot, DotSource(b"first.", b"run1").put(b"", b"agreed", 5)).encode()
     late = DotSource(b"second", b"run1").put(b"", b"late", stamp)
     for node in nodes[:2] if has_register else ():

@@ -7,10 +7,11 @@ from tests.core.changes import AddMembers, RemoveMembers
 from tests.storage.fakes import row
 from tests.storage.machine import Machine
 
+from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.merging import register_changes
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.register import Register, ballot_of
+from ringwise.core.data.merging.register import Register
 from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_in_register
 from ringwise.core.peers.chunks import encode_chunk, encode_rows
 

@@ -19,7 +19,8 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import ALL_SLOTS, OWN_RANGES, OWN_SLOTS, SLOTS, slot_of_row, slots_of_bucket
 from ringwise.core.consistency import ALL, LINEARIZABLE
-from ringwise.core.data.merging.register import NO_BALLOT, Register, ballot_of
+from ringwise.core.data.ballots import NO_BALLOT, ballot_of
+from ringwise.core.data.merging.register import Register
 from ringwise.core.errors import Refused
 from ringwise.core.node import Node
 from ringwise.core.topology_requests import LostMember

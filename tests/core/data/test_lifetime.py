@@ -7,10 +7,11 @@ import pytest
 from tests.core import changes
 from tests.core.data.replicas import Replica
 
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import LINGER_MS, NEVER, lifetime
-from ringwise.core.data.merging.register import NO_BALLOT, Register
+from ringwise.core.data.merging.register import Register
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import HASH

@@ -13,8 +13,8 @@ from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.consensus.racing_sets import RacingSets
 from ringwise.core.consensus.recovery import Settling
 from ringwise.core.consensus.roll_call import RollCalls
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import HINTS
-from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers.messages import Reserve

@@ -13,6 +13,7 @@ from tests.core.replacing import FAST
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, STRONG, Level
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
@@ -318,7 +319,7 @@ def test_a_promise_does_not_protect_a_copy_that_an_evicted_write_has_replaced():
     cache = Cache(3)
     node = cache.owners[0]
     cache.set(node, OLD)
-    promised = register.Register(b"\1" * len(register.NO_BALLOT), register.NO_BALLOT, cache.read(node))
+    promised = register.Register(b"\1" * len(NO_BALLOT), NO_BALLOT, cache.read(node))
     cache.set(node, NEW)
     cache.evict(node)
     assert node.eviction.may_be_overwritten(SLOT, promised.encode())

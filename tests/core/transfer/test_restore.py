@@ -7,6 +7,7 @@ from itertools import permutations
 
 import msgspec
 import pytest
+from tests.core.consensus.registers import fast_ballot_of
 from tests.core.nodes import Cluster, Heard
 from tests.core.outages import isolate, rejoin
 from tests.core.roles import parts
@@ -20,10 +21,11 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS
 from ringwise.core.consistency import QUORUM
+from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.register import Register, ballot_of
+from ringwise.core.data.merging.register import Register
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import COUNTER_AT, FORM_AT, with_checksum
 from ringwise.core.data.types.or_map import pack_field
@@ -76,7 +78,7 @@ def test_a_fallback_node_keeps_its_copy_until_its_snapshot() -> None:
 
 
 def accepted(state: bytes, stamp: int, promised: int = 0, *, fast: bool = False) -> bytes:
-    ballot = ballot_of(stamp, bytes(10), fast=fast)
+    ballot = (fast_ballot_of if fast else ballot_of)(stamp, bytes(10))
     return Register(ballot_of(promised or stamp, bytes(10)), ballot, state, OLD if fast else b"").encode()
 
 

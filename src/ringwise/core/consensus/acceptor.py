@@ -16,9 +16,9 @@ from msgspec import Struct, structs
 from ringwise.core import turn_end
 from ringwise.core.consensus.vote_table import LOCAL_LANE, GroupVotes, VoteTable, marked_in
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_set_aside
-from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages

@@ -22,12 +22,12 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.hold import PROMISE, Hold
 from ringwise.core.consensus.vote_table import other_scope
 from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable, refuses
-from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import head_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped

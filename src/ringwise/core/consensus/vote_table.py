@@ -31,8 +31,8 @@ from ringwise.core.consensus.phantoms import Phantoms
 from ringwise.core.consensus.vote_loader import VoteLoader
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.shared_state import NodeProtocol, SharedState

@@ -36,6 +36,7 @@ import msgspec
 from msgspec import Meta, structs
 from xxhash import xxh3_64, xxh3_64_digest, xxh3_64_intdigest
 
+from ringwise.core.data.ballots import BALLOT_BYTES
 from ringwise.core.data.strings.pages import hash_of
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.slices import paced
@@ -83,7 +84,6 @@ ROWS_BODY_AT = FORM_AT + 1 + CHECKSUM_BYTES
 PAGED_HEAD_AT = FORM_AT + 1 + 4  # behind its length
 
 # Offsets in the record of a linearizable key.
-BALLOT_BYTES = 18
 PROMISED_AT = ROWS_BODY_AT
 ACCEPTED_AT = PROMISED_AT + BALLOT_BYTES
 REGISTER_BASE_AT = ACCEPTED_AT + BALLOT_BYTES + 4  # behind its length

@@ -13,10 +13,11 @@ from functools import partial
 from math import inf
 
 from ringwise.core import turn_end
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import POSITION_BITS, is_memory_row
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
-from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.merging.register import decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange

@@ -9,12 +9,13 @@ from functools import reduce
 from msgspec import structs
 
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.conversion import lasting
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
 from ringwise.core.data.merging.linearizable import has_mark
-from ringwise.core.data.merging.register import NO_BALLOT, Register, decode
+from ringwise.core.data.merging.register import Register, decode
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.late import with_late
 from ringwise.core.operations.strings import DELETE

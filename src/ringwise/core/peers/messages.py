@@ -20,8 +20,8 @@ import msgspec
 
 from ringwise.core.cluster.lineage import Lineage, Mark
 from ringwise.core.cluster.paxos_messages import PaxosMessage
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections.building import Part
-from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.merging.versions import Write as WriteSpec
 from ringwise.core.data.record import bytes_header, encoded
 from ringwise.wire.frame import LargeFrame, frame

@@ -21,6 +21,7 @@ from typing import Any, Protocol
 from msgspec import Struct, structs
 
 from ringwise.core import turn_end
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
@@ -28,7 +29,7 @@ from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import MARK_ACTOR, is_linearizable, refuses
-from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.merging.register import decode, is_register
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches

@@ -22,7 +22,7 @@ from msgspec import Struct, structs
 from ringwise.core.consensus.agreement import Voting
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consistency import EACH, EVERYWHERE, Level
-from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.errors import Busy, Flushed, WritesStopped
 from ringwise.core.fibers import Future, wait
 from ringwise.core.local.proposals import withdraw

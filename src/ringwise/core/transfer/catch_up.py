@@ -18,13 +18,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import long_join, versions
-from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.merging.register import decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString, is_paged

@@ -21,6 +21,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consensus.intents import intent_in
 from ringwise.core.consistency import LOCAL
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
@@ -189,7 +190,7 @@ class BackupReader:
         self, slot: int, rkey: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
     ) -> bytes:
         topology = self._topology
-        accepted = (has_mark(each) or register.decode(each).accepted != register.NO_BALLOT for each in copies.values())
+        accepted = (has_mark(each) or register.decode(each).accepted != NO_BALLOT for each in copies.values())
         is_cached = is_memory_row(rkey) and not any(accepted)
         if is_cached and topology.may_be_alone(slot, self._snapshots.keys() - copies.keys()):
             return b""  # S7: the others may have evicted a later write
@@ -247,7 +248,7 @@ def merge_copies(
         return reduce(with_late, sorted(unmarked, key=versions.max_stamp), state)
     owners = replicas.writers if replicas.gives_up else replicas.owners
     voters = [node for node in owners if node in present and node != replicas.filling]
-    votes = [registers[node].accepted if node in registers else register.NO_BALLOT for node in voters]
+    votes = [registers[node].accepted if node in registers else NO_BALLOT for node in voters]
     if (agreed := lasting(registers.values(), votes, len(owners))) is None:
         return joined(ordinary)
     state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), agreed.state)

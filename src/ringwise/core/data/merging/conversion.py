@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from ringwise.core.data.merging.register import NO_BALLOT, Register, is_fast, votes_needed
+from ringwise.core.data.ballots import NO_BALLOT
+from ringwise.core.data.merging.register import Register, is_fast, votes_needed
 
 
 def lasting(copies: Collection[Register], votes: Sequence[bytes], owners: int) -> Register | None:

@@ -2,9 +2,7 @@
 
     checksum 8 | 08 | digest 8 | promised 18 | accepted 18 | length of the base u32 | base | state
 
-    base, state  ordinary records       ballot  1 bit | stamp 63 bits | node 6 | run of the node 4
-
-Ballots are compared as bytes. The random number of a run makes sure that no node uses a ballot twice, whatever its clock does.
+    base, state  ordinary records       promised, accepted  ballots (core/data/ballots.py)
 
 The checksum is that of the accepted ballot and the state. The promise is only this owner's, so two owners with the same accepted
 state have the same checksum. The digest covers everything, and shows damage (S4). Both are made from the checksums of base and
@@ -22,9 +20,9 @@ from typing import NamedTuple
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import NO_BALLOT, stamp_of
 from ringwise.core.data.record import (
     ACCEPTED_AT,
-    BALLOT_BYTES,
     CHECKSUM_BYTES,
     FORM_AT,
     PROMISED_AT,
@@ -33,9 +31,6 @@ from ringwise.core.data.record import (
     with_collection,
 )
 
-NO_BALLOT = bytes(BALLOT_BYTES)  # below all ballots
-NODE_BYTES = 6
-_ORDINARY = 1 << 63
 # Made once, because each operation takes this part of a record several times.
 _FORM = slice(FORM_AT, FORM_AT + 1)
 
@@ -66,20 +61,6 @@ def encode(promised: bytes, accepted: bytes, state: bytes, base: bytes) -> bytes
     if isinstance(state, Indexed) and not base:
         return with_collection(b"%b\x08%b%b" % (checksum, digest, head), state)
     return b"%b\x08%b%b%b%b" % (checksum, digest, head, base, records.encoded(state))
-
-
-def ballot_of(stamp: int, proposer: bytes, *, fast: bool = False) -> bytes:
-    """`proposer`: the node and its run."""
-    return (stamp if fast else stamp | _ORDINARY).to_bytes(8, "big") + proposer
-
-
-def node_in(ballot: bytes) -> bytes:
-    """The id of the node that may use the ballot."""
-    return ballot[8 : 8 + NODE_BYTES]
-
-
-def stamp_of(ballot: bytes) -> int:
-    return int.from_bytes(ballot[:8], "big") & ~_ORDINARY
 
 
 def is_fast(ballot: bytes) -> bool:

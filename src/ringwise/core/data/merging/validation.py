@@ -10,6 +10,7 @@ from math import isnan
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import stamp_of
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -50,7 +51,7 @@ def check_record(record: bytes) -> int:
     parts = register.decode(record)
     if len(record) < REGISTER_BASE_AT or parts.encode() != record:
         raise RecordDamaged("its checksum does not match")
-    stamps = [register.stamp_of(parts.promised), register.stamp_of(parts.accepted)]
+    stamps = [stamp_of(parts.promised), stamp_of(parts.accepted)]
     for state in filter(None, (parts.state, parts.base)):
         _check_state(state, _STATES)
         stamps.append(versions.max_stamp(state))

@@ -32,6 +32,7 @@ from msgspec import structs
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collections import (
     collection_changes,
@@ -52,7 +53,7 @@ from ringwise.core.data.merging.linearizable import (
     has_mark,
     is_set_aside,
 )
-from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_register, newer, taken_over
+from ringwise.core.data.merging.register import Register, decode, is_register, newer, taken_over
 from ringwise.core.data.record import (
     AFTER_FORM,
     CHECKSUM_BYTES,

@@ -18,6 +18,7 @@ from functools import partial, reduce
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core import turn_end
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.indexed_collection import as_indexed
@@ -26,7 +27,7 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.outline import is_outline
-from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
+from ringwise.core.data.merging.register import Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
 from ringwise.core.data.strings.large_string import as_large
