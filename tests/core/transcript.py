@@ -10,13 +10,16 @@ means both ways between these nodes and all others.
     a> INCR k                     a new client of a sends a command, or several with ; between them. The last reply appears
                                   when it comes; of an error, only its code
     hold PATH, deliver [PATH]     messages wait, and go on
+    stall PATH KIND …             each connection stands still at its next message of these kinds, until deliver. The requests
+                                  and the answers of a node have a connection each
     drop PATH [KIND …]            messages are lost, while their links stand
     cut PATH, congest PATH        links break in both directions, or have a full buffer
     heal [PATH]                   ends drop, cut and congest
     crash a, start a [FIELD=…]    a node ends, and starts again on its disk
     pause a, resume a             a node stands still, and what is sent to it waits
-    disk a STATE                  slow (it does not sync), overloaded, failed, unlistable or ok
-    unload a, load a              the copy of k is only on the disk, whose reads wait, and end
+    disk a STATE                  slow (it does not sync), overloaded, failed, failing (at its next write),
+                                  unlistable or ok
+    unload a [KEY], load a        the copy of k is only on the disk, whose reads wait, and end
     move abd                      plans these owners for the slot of k
     tick MS                       time passes
     settle [a]                    time passes until no slot moves, and no hint or surplus copy is left; or only until a knows
@@ -49,10 +52,11 @@ TICK_MS = 10
 # Other forms of the same message.
 KINDS = {"Sets": "Write", "SyncedWrite": "Write", "SpareWrite": "Write", "AcceptSteps": "AcceptStep"}
 DISKS = {
-    "ok": {"sync_mode": "off", "overloaded": False, "failed": False, "fail_walks": False},
+    "ok": {"sync_mode": "off", "overloaded": False, "failed": False, "fail_next_append": False, "fail_walks": False},
     "slow": {"sync_mode": "batch"},
     "overloaded": {"overloaded": True},
     "failed": {"failed": True},
+    "failing": {"fail_next_append": True},
     "unlistable": {"fail_walks": True},
 }
 
@@ -84,6 +88,10 @@ def plays_as_written(name):
     return play(text) == text
 
 
+def kind_of(message):
+    return KINDS.get(name := type(message).__name__, name)
+
+
 def settings(words):
     return {name: int(value) for name, value in (word.split("=") for word in words)}
 
@@ -112,6 +120,7 @@ class Scene(Moves):
         self.output, self.crashed, self.traced = [], {}, ()
         self.held = set()  # pairs of ids: sender and receiver
         self.dropped = {}  # by pair: kinds of messages, or () for all
+        self.stalls, self.stalled = {}, {}  # by pair: kinds of messages; by link: the messages that wait
 
     def _start(self, member, document, store):
         """In the first document, the key has the same owners whatever the placement is."""
@@ -179,8 +188,13 @@ class Scene(Moves):
     def do_hold(self, pattern):
         self.held.update(self.pairs(pattern))
 
+    def do_stall(self, pattern, *kinds):
+        self.stalls |= dict.fromkeys(self.pairs(pattern), kinds)
+
     def do_deliver(self, pattern="*>*"):
-        self.held.difference_update(self.pairs(pattern))
+        for pair in self.pairs(pattern):
+            self.held.discard(pair)
+            self.stalls.pop(pair, None)
 
     def do_trace(self, *kinds):
         self.traced = kinds
@@ -189,14 +203,23 @@ class Scene(Moves):
         moved = self.deliver_datagrams()
         for sender, receiver in sorted(self.links.keys() - self.held, key=lambda pair: [*map(self.names.get, pair)]):
             for link in (self.links[sender, receiver], self.back[receiver, sender]):
-                if link.up and link.wire:
-                    moved = True
-                    for message in link.take():
+                if link.up and (link.wire or link in self.stalled):
+                    for message in self._arriving(link, self.stalls.get((sender, receiver), ())):
+                        moved = True
                         self._receive(sender, receiver, link.other, message)
         return moved
 
+    def _arriving(self, link, stalling_kinds):
+        """Returns the messages before the first one of these kinds. The others wait."""
+        messages = self.stalled.pop(link, []) + link.take()
+        for at, message in enumerate(messages):
+            if kind_of(message) in stalling_kinds:
+                self.stalled[link] = messages[at:]
+                return messages[:at]
+        return messages
+
     def _receive(self, sender, receiver, way_back, message):
-        kind, kinds = KINDS.get(name := type(message).__name__, name), self.dropped.get((sender, receiver))
+        kind, kinds = kind_of(message), self.dropped.get((sender, receiver))
         is_dropped = kinds is not None and (not kinds or kind in kinds)
         if kind in self.traced:
             self.output.append(f"{self.names[sender]}>{self.names[receiver]} {kind}" + " dropped" * is_dropped)
@@ -234,9 +257,9 @@ class Scene(Moves):
         vars(store).update(DISKS[state])
         store.sync()
 
-    def do_unload(self, name):
+    def do_unload(self, name, key="k"):
         node = self.node(name)
-        node.store.cold.add(node.bucket.row_key(b"k"))
+        node.store.cold.add(node.bucket.row_key(key.encode()))
 
     def do_load(self, name):
         self.begin(node := self.node(name))
