@@ -177,6 +177,7 @@ class Trials:
         self.items = {item.nodeid: item for item in session.items if isinstance(item, pytest.Function)}
         for item in self.items.values():
             _limit_examples(item.obj)
+        gc.unfreeze()  # The tests have frozen what they have imported, and `get_objects` would leave that out.
         for function in [each for each in gc.get_objects() if isinstance(each, FunctionType)]:
             code = function.__code__
             if code.co_filename.startswith(str(SOURCE)):
@@ -294,6 +295,8 @@ class Trials:
 
     def _try(self, file: str, mutant: Mutant) -> str:
         """The test, or the history, that finds it; "" where none does."""
+        if not self.functions[str(SOURCE / file), mutant.function, mutant.line]:
+            pytest.exit(f"no test has imported {mutant.function} of {file}", returncode=2)
         function = file, mutant.function
         killers = self.killers[function]
         calling = [name for name, test in self.tests.items() if function in test.calls and test.seconds <= TEST_S_MAX]
@@ -330,9 +333,7 @@ class Trials:
         return ""
 
     def _replace(self, file: str, mutant: Mutant) -> None:
-        functions = self.functions[str(SOURCE / file), mutant.function, mutant.line]
-        assert functions, f"{mutant.function} is not in this process"
-        for function in functions:
+        for function in self.functions[str(SOURCE / file), mutant.function, mutant.line]:
             function.__code__ = mutant.code
 
     def _run_tests(self, file: str, mutant: Mutant, names: Sequence[str], told: int) -> int:
