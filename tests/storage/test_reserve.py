@@ -14,8 +14,8 @@ from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
 from ringwise.sim.engine import ModelEngine
 from ringwise.storage.engines import btree
 from ringwise.storage.engines.btree import BtreeEngine
+from ringwise.storage.engines.compactions import Compactions
 from ringwise.storage.engines.engines import Engines
-from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.memtable.purge import PAUSE_MS
 from ringwise.storage.reclaim import LOW_LOOK_MS
 from ringwise.storage.store import StoreConfig
@@ -163,7 +163,7 @@ def test_a_start_divides_a_file_that_overlaps_more_than_the_disk_could_rewrite(t
     rng, room_bytes, usage = random.Random(0), 2 * MEGABYTE, shutil.disk_usage(tmp_path)
     records = scattered(rng, 300)
     with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine, monkeypatch.context() as patch:
-        patch.setattr(LsmEngine, "_keep_in_level_0", lambda *_: None)
+        patch.setattr(Compactions, "keep_in_level_0", lambda *_: None)
         flush(engine, records, 1)
         flush(engine, {min(records): b"again"}, 2)
         engine.reclaim()
@@ -180,7 +180,7 @@ def test_a_start_divides_a_file_that_overlaps_more_than_the_disk_could_rewrite(t
 def test_a_compaction_first_divides_a_flush_that_has_landed_on_the_last_level(tmp_path, monkeypatch):
     rng, room_bytes, usage = random.Random(0), 2 * MEGABYTE, shutil.disk_usage(tmp_path)
     records = scattered(rng, 300)
-    monkeypatch.setattr(LsmEngine, "_keep_in_level_0", lambda *_: None)
+    monkeypatch.setattr(Compactions, "keep_in_level_0", lambda *_: None)
     with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
         flush(engine, records, 1)
         flush(engine, {min(records): b"again"}, 2)

@@ -66,9 +66,8 @@ class ReserveWatch:
         worker: ThreadWorker,
         settings: Settings,
     ) -> None:
-        self._set_bytes = (
-            (compaction_room(settings) or 0) if settings.reserve_mb else 0
-        )  # Even an empty node keeps these.
+        # Even an empty node keeps these bytes free.
+        self._set_bytes = (compaction_room(settings) or 0) if settings.reserve_mb else 0
         self._disk, self._store, self._engine, self._disks = disk, store, engine, disks
         self._flushed, self._worker = flushed, worker
         self._volume = volume_of(disk.path)

@@ -79,9 +79,8 @@ ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the
 BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pages that may be half empty.
 UNFLUSHED_ROOM_SHARE = 1 / 4  # The log and the memtable are flushed when one of them is this share of the disk's room.
 UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its reserve, or each write would be flushed.
-REWRITES_RESERVE_SHARE = (
-    1 / 6
-)  # On a full disk, the files may grow by this share of the reserve between two compactions.
+# On a full disk, the files may grow by this share of the reserve between two compactions.
+REWRITES_RESERVE_SHARE = 1 / 6
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
 NO_POSITION = 1 << 64  # No log gets so far.
 

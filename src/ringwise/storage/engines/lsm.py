@@ -39,7 +39,7 @@ from operator import itemgetter
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
-from time import perf_counter, sleep
+from time import perf_counter
 
 import msgspec
 from rocksdict import (
@@ -47,14 +47,12 @@ from rocksdict import (
     BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
-    CompactOptions,
     DBCompressionType,
     IngestExternalFileOptions,
     Options,
     Rdict,
     SstFileWriter,
     WriteBatch,
-    WriteOptions,
 )
 
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
@@ -62,6 +60,7 @@ from ringwise.core.errors import RecordDamaged
 from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
+from ringwise.storage.engines.compactions import ERRORS, Compactions, unlogged
 from ringwise.storage.engines.levels import COMPACTION_FILES, LevelSizes, level_sizes
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.engines.lsm_snapshot import link_snapshot
@@ -91,7 +90,6 @@ _META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot 
 _LOST_KEY = _META_KEY + b"-lost"  # the lost ranges, in format 2
 _SIZES_KEY = _META_KEY + b"-sizes"  # record_sizes.py, for all engines; older versions do not look at it
 _meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
-_ERRORS = "rocksdb.background-errors"
 _STAGING = "staging"
 _CONFIG = "rocksdict-config.json"
 _ENGINE_FILES = re.compile(
@@ -105,13 +103,11 @@ _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to read
 _REFILL_US = 2_000
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _NEVER_FILES = 1 << 30
-_MEMTABLES_MAX = (
-    16  # This is more than threads can flush at once. RocksDB stalls writes when so many wait for their flush.
-)
+# This is more than threads can flush at once. RocksDB stalls writes when so many wait for their flush.
+_MEMTABLES_MAX = 16
 _SLOW_SYNC_S = 0.1  # An ingestion syncs at least five times.
 _BATCH_ROWS_PER_S, _BATCH_BYTES_PER_S = 2_000_000, 1024 * 1024 * 1024  # RocksDB's memtable takes a batch about so fast.
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
-_WAIT_S_MAX, _WAIT_STEP_S = 20.0, 0.01  # A start waits so long for compactions.
 _SECOND_CACHE_BYTES, _SECOND_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
 _INDEX_SHARE = 100  # an index takes about a hundredth of its file
@@ -150,12 +146,9 @@ class LsmEngine:
         self._lock = SharedLock()  # exclusive while the database is opened again
         self._reclaim_lock = threading.Lock()  # The room does for one manual compaction beside RocksDB's own.
         self._numbers: dict[str, int] = {}
-        self._is_open = self._must_reopen = self._is_paused = self._lacks_room = False
+        self._is_open = self._must_reopen = self._is_paused = False
         self._largest_compaction_bytes = 0
-        self._unlogged = WriteOptions()
-        self._unlogged.disable_wal = True  # type: ignore[method-assign,assignment]  # the stubs call it a method
-        self._compaction = CompactOptions()
-        self._compaction.set_exclusive_manual_compaction(False)
+        self._unlogged = unlogged()
         try:
             self._open(read_only)
         except Exception as error:  # rocksdict raises bare Exception
@@ -247,7 +240,7 @@ class LsmEngine:
         if self.margin_bytes:  # Files from before, or a backlog in level 0, may not fit the room.
             with self._lock.unless_exclusive() as is_held:
                 if is_held and self._is_open:
-                    self._largest_compaction_bytes = self._ahead.levels().largest_compaction(self._base_level)
+                    self._largest_compaction_bytes = self._compactions.largest_bytes()
         needed_bytes = max(self._sizes.room_bytes, self._largest_compaction_bytes + self.margin_bytes)
         return min(self.table_bytes, self._reserve_bytes_max, needed_bytes)
 
@@ -302,7 +295,7 @@ class LsmEngine:
             return occupied_ranges(keys, wanted, first)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
-        if not first and (self._must_reopen or (self._number(_ERRORS) and not self._is_damaged)):
+        if not first and (self._must_reopen or (self._number(ERRORS) and not self._is_damaged)):
             # Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
             self._reopen(pause=True)
         try:
@@ -324,25 +317,18 @@ class LsmEngine:
                 # A compaction that meets damage would end all writing, so this space stays in use.
                 if not self._is_damaged:
                     del self._dropped[:flushed]
-                    errors = self._number(_ERRORS)  # `compact_range` reports none
-                    self._divide_wide_tables()
-                    self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
-                    if self._number(_ERRORS) > errors:
+                    if not self._compactions.compact(first.to_bytes(2), end.to_bytes(2)):
                         with suppress(FlushFailed), _flushing(), self._noting_damage():
                             self._db.flush()  # it repeats the error of the compaction
                         raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
             finally:
-                if self._is_paused or self._lacks_room:
-                    self._is_paused = False
-                    self._compact_if_room()
+                self._is_paused = False
+                self._compact_if_room()
 
     def wait_for_compactions(self) -> None:
         """Returns when RocksDB has compacted what it can, or after some seconds."""
-        deadline_s = perf_counter() + _WAIT_S_MAX
-        while perf_counter() < deadline_s and not (self._lacks_room or self._number(_ERRORS)):
-            if not (self._number("rocksdb.compaction-pending") or self._number("rocksdb.num-running-compactions")):
-                return
-            sleep(_WAIT_STEP_S)
+        with self._lock:
+            self._compactions.wait()
 
     def salvage(self) -> None:
         directory = self._staging / "salvage"
@@ -404,11 +390,10 @@ class LsmEngine:
         """Takes in the files of a flush, all in one step. Each comes with its first and its last key."""
         with self._lock, self._noting_damage():
             for first, last in files.values():
-                self._keep_in_level_0(first, last)
+                self._compactions.keep_in_level_0(first, last)
             self._flush_memtable()
             self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
-            if self._lacks_room:
-                self._compact_if_room()
+            self._compact_if_room()
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
     def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
@@ -416,8 +401,7 @@ class LsmEngine:
         with self._lock, self._noting_damage():
             self._db.write(batch, self._unlogged)
             self._db.flush()
-            if self._lacks_room:
-                self._compact_if_room()
+            self._compact_if_room()
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
     def meta_rows(
@@ -448,12 +432,13 @@ class LsmEngine:
         # Unless the column family is named, rocksdict takes its options from the last run's file, without cache and filters.
         self._db = Rdict(directory, options, {"default": options}, access)
         self._ahead = ReadAhead(self._db, self._page_cache)
+        self._compactions = Compactions(self._db, self._ahead, self._path, self._sizes)
         self._is_open = True
 
     def _start_compactions(self) -> None:
         """Raises EngineDamaged."""
         with suppress(ReadFailed), self._reading():  # It notes the damage, which a salvage then removes.
-            self._divide_wide_tables()
+            self._compactions.divide_wide_tables()
         try:
             self._compact_if_room()
         except Exception as error:  # rocksdict raises bare Exception
@@ -463,43 +448,9 @@ class LsmEngine:
         if self._db.property_int_value("rocksdb.num-entries-active-mem-table"):
             self._db.flush()
 
-    @property
-    def _base_level(self) -> int:
-        return self._db.property_int_value("rocksdb.base-level") or 0
-
-    def _divide_wide_tables(self) -> None:
-        """Rewrites the files whose compaction into the next level could fill the disk.
-
-        An earlier release makes such files, and so does a flush if a compaction outruns its `_keep_in_level_0`.
-        A compaction into their own level ends each new file before it overlaps too much. A deletion from above causes one.
-        """
-        levels, free = self._ahead.levels(), free_bytes(self._path)
-        for table in levels.wide_tables(free // 2):
-            if levels.top_compaction(self._base_level) + table.size_bytes < free and (key := self._mark(table.first)):
-                self._db.compact_range(key, key, self._compaction)
-
     def _compact_if_room(self) -> None:
-        """Lets RocksDB compact by itself, unless level 0 is so large that this would fill the disk."""
-        self._lacks_room = self._ahead.levels().top_compaction(self._base_level) > free_bytes(self._path)
-        if not (self._lacks_room or self._is_paused):
-            # Without the second option, which `Options` lacks, the blocks of deleted SSTables would fill the cache.
-            self._db.set_options({"disable_auto_compactions": "false", "uncache_aggressiveness": "300"})
-
-    def _keep_in_level_0(self, first: bytes, last: bytes) -> None:
-        """Prevents that a new file lands directly on a large level, all of which its compaction would then rewrite at once.
-
-        RocksDB puts a file above the highest level that has a key in its range.
-        """
-        if self._ahead.levels().bytes_below(first, last) > self._sizes.compaction_bytes:
-            self._mark(first)
-
-    def _mark(self, key: bytes) -> bytes | None:
-        """Deletes the very next key if that does not exist, which changes no row. Returns the key of this deletion."""
-        absent = key + b"\0"
-        if self._db.get([absent]) != [None]:
-            return None
-        self._db.delete(absent, self._unlogged)
-        return absent
+        if not self._is_paused:
+            self._compactions.start_if_room()
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
         """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""

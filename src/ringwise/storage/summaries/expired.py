@@ -19,10 +19,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.storage.engine import SUMMARY_KEYS, Pairs
 
-KEYS, UNSIZED_KEYS = (
-    SUMMARY_KEYS + b"y\0\0\0",
-    SUMMARY_KEYS + b"x\0\0\0",
-)  # Releases up to 0.6.0 have stored the latter.
+KEYS = SUMMARY_KEYS + b"y\0\0\0"
+UNSIZED_KEYS = SUMMARY_KEYS + b"x\0\0\0"  # Releases up to 0.6.0 have stored these.
 NAME_BYTES, MARK_BYTES = 8, 12  # A mark has the slot, six bytes of a hash, and then the size.
 SIZE_MAX = (1 << 32) - 1
 GROUPS = 1_024  # of a bucket, by further bits of that hash. Each is one string of marks, and one row of the engine
