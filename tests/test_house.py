@@ -31,6 +31,7 @@ CORE = [
     "operations",
     "peers",
     "gossip",
+    "jobs",
     "local",
     "transfer",
     "repair",

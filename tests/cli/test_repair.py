@@ -17,9 +17,9 @@ from ringwise.cli.repair import repair
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
+from ringwise.core.jobs.question import PeerQuestion
 from ringwise.core.local.interface import UNREADABLE
 from ringwise.core.peers.messages import LACKING, WriteReply
-from ringwise.core.repair.remote import Remote
 from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=100, repair_keys_per_s=1_000_000)
@@ -119,14 +119,14 @@ def test_a_record_that_only_the_cache_has_is_not_called_repaired(scene, number):
 
 def test_a_record_that_the_peer_does_not_take_is_not_called_repaired(scene, monkeypatch):
     scene.empty(1)
-    answer = Remote.answer
+    answer = PeerQuestion.answer
 
-    def lacking(remote, link, message):
+    def lacking(question, link, message):
         if isinstance(message, WriteReply):
             message.refused.append((0, LACKING))
-        answer(remote, link, message)
+        answer(question, link, message)
 
-    monkeypatch.setattr(Remote, "answer", lacking)
+    monkeypatch.setattr(PeerQuestion, "answer", lacking)
     told = scene.repair()
     assert told.exit_code == 1 and "still differ" in told.stderr
 

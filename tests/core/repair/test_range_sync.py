@@ -116,9 +116,10 @@ def test_a_node_is_not_quiescent_while_a_page_is_under_way():
     donors = outage.cluster.stores[:2]
     for store in donors:
         store.slow_walks = True
+    jobs = outage.cluster.nodes[2].jobs
     outage.repair.begin()
-    assert outage.until(lambda: any(store.walking for store in donors), 500) and not outage.repair.is_quiescent
-    assert outage.until(lambda: outage.repair.is_quiescent, 6_000, 100)
+    assert outage.until(lambda: any(store.walking for store in donors), 500) and not jobs.is_quiescent
+    assert outage.until(lambda: jobs.is_quiescent, 6_000, 100)
     for store in donors:
         store.walked()
     outage.cluster.run()

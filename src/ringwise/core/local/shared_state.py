@@ -16,6 +16,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import StampTooFar
 from ringwise.core.fibers import Fibers
 from ringwise.core.hybrid_clock import HybridClock, wall_of
+from ringwise.core.jobs.registry import Jobs
 from ringwise.core.local.expiry_search import ExpirySearch
 from ringwise.core.local.guarded_keys import GuardedKeys
 from ringwise.core.local.interface import Store
@@ -67,6 +68,7 @@ class SharedState:
         self.pending_rows = PendingRows(self.store, self.peers.timers, self.config.request_timeout_ms)
         self.locked = LockedGroups(self.long_steps)
         self.fibers, self.slices.in_worker = Fibers(), self.loader.read_pages
+        self.jobs = Jobs(self.peers, self.topology, self.fibers)
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.has_key_events = False  # in any bucket (R13)
         # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired in a linearizable step.

@@ -16,13 +16,12 @@ from itertools import chain, compress, count
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
+from ringwise.core.jobs.job import never
+from ringwise.core.jobs.remote import PeerDown, Remote, RemoteFailed
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.repair.job import Job
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.ranges import Range, ranges_of_slots
-from ringwise.core.repair.remote import Remote, SyncFailed
-from ringwise.core.repair.report import Reason
 
 PAGE_KEYS = 200  # a fraction of a millisecond here and at the owners
 RETRY_MS = 500.0
@@ -35,12 +34,12 @@ class CopySearch(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self._job = Job(shared, self._plan)
+        self._job = shared.jobs.plan(self._plan, holds_records=never)  # It compares copies, and hints send them.
 
     # -- for subclasses
 
     def _plan(self) -> float:
-        """Begins or cancels a search (core/repair/job.py)."""
+        """Begins or cancels a search (core/jobs/registry.py)."""
         raise NotImplementedError
 
     def _wait_for_turn(self) -> None:
@@ -120,18 +119,18 @@ class CopySearch(NodeProtocol):
             with ExitStack() as questions:
                 answers = []
                 for (owner, _), rkeys in by_owner.items():
-                    remote = questions.enter_context(
-                        closing(Remote(self._job, owner, partial(self._is_down, owner), timeouts=1))
-                    )
+                    remote = Remote(self._job, owner, self._config.request_timeout_ms, partial(self._check_up, owner))
+                    questions.enter_context(closing(remote))
                     answers.append((owner, rkeys, remote.read(rkeys, [digests[rkey] for rkey in rkeys])))
                 for owner, rkeys, parts in answers:
                     is_complete &= self._take_answer(owner, rkeys, parts)
-        except SyncFailed:
+        except RemoteFailed:
             return False
         return is_complete
 
-    def _is_down(self, owner: NodeId) -> Reason | None:
-        return None if self._peers.is_up(owner) else Reason.DOWN
+    def _check_up(self, owner: NodeId) -> None:
+        if not self._peers.is_up(owner):
+            raise PeerDown
 
     def _take_answer(self, owner: NodeId, rkeys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
         """Returns whether the owner has refused no key."""

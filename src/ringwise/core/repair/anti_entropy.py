@@ -29,19 +29,19 @@ from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import DIGEST_BYTES, NodeId
 from ringwise.core.repair.comparison import DifferingKey, Finding
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.intake import Intake
-from ringwise.core.repair.job import Job
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.repair.ranges import Range
-from ringwise.core.repair.remote import Remote, SyncFailed
 from ringwise.core.repair.report import Reason, RoundReport
+from ringwise.core.repair.sync_peer import SyncPeer, reason_for
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.transfer.catch_up import CatchUp
 
@@ -91,9 +91,9 @@ class Round(NodeProtocol):
             self.current = PeerRepair(self._shared, self._repair, self, peer)
             with closing(self.current):
                 self.current.run()
-        except SyncFailed as failure:
+        except RemoteFailed as failure:
             self._tally.unanswered += 1
-            self.leave_out(peer, failure.reason)
+            self.leave_out(peer, reason_for(failure))
         finally:
             self.current = None
 
@@ -124,15 +124,15 @@ class PeerRepair(NodeProtocol):
         super().__init__(shared)
         self.peer, self._repair, self._round, self._tally = peer, repair, round_, repair.tally
         self._epoch, self._before = self._topology.epoch, (self._store.written, repair.tally.exchanged)
-        self._remote = Remote(repair.job, peer, self._obstacle, repair.tally)
-        intake = Intake(repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
+        self._remote = SyncPeer(shared, repair.job, peer, self._obstacle, repair.tally)
+        intake = Intake(shared, repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
         self._pace = Pace(shared, self._keys_per_s)
         self.sync = RangeSync(self._remote, repair.responder, intake, self._pace)
         self.exchange = KeyExchange(self.sync, repair.tally, partial(round_.leave_out, peer), repair.settle_register)
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
     def run(self) -> None:
-        """Raises SyncFailed."""
+        """Raises RemoteFailed."""
         round_, eviction = self._round, self._repair.eviction
         compared = eviction.compared  # after another doubt, this set counts no more
         has_caches = eviction.has_buckets and round_.slot is None and self.peer not in compared
@@ -218,7 +218,7 @@ class AntiEntropy(NodeProtocol):
         self.round: Round | None = None
         self.behind: dict[NodeId, tuple[int, float]] = {}  # from which position on a peer lacks much, and since when
         self._due_ms: float | None = None  # the next round
-        self.job = Job(shared, self._plan)
+        self.job = shared.jobs.plan(self._plan, holds_records=self._holds_records)
         self._timer = self.job.timer
 
     def begin(self, slot: int | None = None) -> None:
@@ -295,10 +295,9 @@ class AntiEntropy(NodeProtocol):
         """The number of slots with a complete tree, which can be compared."""
         return self._store.tree.ready.count(1, 0, self._topology.slots)
 
-    @property
-    def is_quiescent(self) -> bool:
-        """No record is on its way between this node and a peer, or waits for the disk (V8)."""
-        return self._current is None or not (self._current.exchange.batch or self._current.sync.is_copying)
+    def _holds_records(self) -> bool:
+        """Returns whether a record is on its way between this node and a peer, or waits for the disk (V8)."""
+        return self._current is not None and bool(self._current.exchange.batch or self._current.sync.is_copying)
 
     @property
     def left(self) -> int:

@@ -31,6 +31,8 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.jobs.job import never
+from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
@@ -38,11 +40,10 @@ from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.copy_window import CopyWindow
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.intake import Intake
-from ringwise.core.repair.job import Job
 from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.repair.ranges import Range
-from ringwise.core.repair.remote import Remote, SyncFailed, cannot_copy
+from ringwise.core.repair.sync_peer import SyncPeer, cannot_copy
 from ringwise.core.timers import SOON
 from ringwise.core.transfer.catch_up import CatchUp
 
@@ -108,8 +109,9 @@ class Donor(NodeProtocol):
         """Copies its slots of the present window. If that fails, it returns after a pause, and the next call goes on."""
         bootstrap, job = self._bootstrap, self._bootstrap.job
         try:
-            remote = Remote(job, self.peer, partial(cannot_copy, self._shared, self.peer), bootstrap.responder.tally)
-            intake = Intake(job, bootstrap.catch_up, self.peer, self._count, is_new_owner=True)
+            obstacle = partial(cannot_copy, self._shared, self.peer)
+            remote = SyncPeer(self._shared, job, self.peer, obstacle, bootstrap.responder.tally)
+            intake = Intake(self._shared, job, bootstrap.catch_up, self.peer, self._count, is_new_owner=True)
             sync = RangeSync(remote, bootstrap.responder, intake, bootstrap.pace)
             start = max(self._position, self.next_slot << POSITION_BITS)
             keys = Range(start, bootstrap.window.end << POSITION_BITS, bytes(self._wanted))
@@ -119,7 +121,7 @@ class Donor(NodeProtocol):
                 self._differing += found.differing
                 self._fetch(sync, FAILED_MAX)
             self._fetch(sync, 0)
-        except SyncFailed as failure:
+        except RemoteFailed as failure:
             if failure.refusal == messages.DAMAGED:
                 self._list_tries += 1
                 if self._list_tries >= (1 if self._skips else TRIES_MAX):
@@ -184,7 +186,8 @@ class Bootstrap(NodeProtocol):
         self._synced_from: int | None = (
             None  # once all is copied and flushed: the log position behind the merged records
         )
-        self.job = Job(shared, self._plan)
+        # Its records are of slots that move, of which nothing is collected (T4).
+        self.job = shared.jobs.plan(self._plan, holds_records=never)
         self.timer = self.job.timer
 
     def _keys_per_s(self) -> int:

@@ -14,8 +14,8 @@ from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
 from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.ranges import Range
-from ringwise.core.repair.remote import Remote
 from ringwise.core.repair.report import Reason
+from ringwise.core.repair.sync_peer import SyncPeer
 
 
 class DifferingKey(NamedTuple):
@@ -40,10 +40,10 @@ class Finding(NamedTuple):
 
 
 class Comparison(NodeProtocol):
-    """Compares the keys and digests of a range with those of a peer. All methods may raise SyncFailed."""
+    """Compares the keys and digests of a range with those of a peer. All methods may raise RemoteFailed."""
 
-    def __init__(self, remote: Remote, responder: HashResponder) -> None:
-        super().__init__(remote.job.shared)
+    def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
+        super().__init__(remote.shared)
         self.remote, self._job, self._responder = remote, remote.job, responder
         self.peer_requests = 0  # as in its last page
 

@@ -30,9 +30,9 @@ from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import CHECKSUM, is_intact, is_ordinary_state, size_of
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
-from ringwise.core.local.shared_state import NodeProtocol
+from ringwise.core.jobs.job import Job
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.chunks import Chunk, encode_chunk
-from ringwise.core.repair.job import Job
 from ringwise.core.transfer.catch_up import TRANSFERS_MAX, CatchUp
 
 LOADS_MAX = 100  # at once
@@ -52,10 +52,17 @@ class Intake(NodeProtocol):
     """Takes in the records of one peer, on the fiber of a job."""
 
     def __init__(
-        self, job: Job, catch_up: CatchUp, peer: bytes, count: Callable[[int, int], None], *, is_new_owner: bool
+        self,
+        shared: SharedState,
+        job: Job,
+        catch_up: CatchUp,
+        peer: bytes,
+        count: Callable[[int, int], None],
+        *,
+        is_new_owner: bool,
     ) -> None:
         """`count` gets the number and the bytes of the records of which this node has lacked something."""
-        super().__init__(job.shared)
+        super().__init__(shared)
         self._job, self._cancellations = job, job.cancellations
         self._catch_up, self._peer, self._count = catch_up, peer, count
         self.is_new_owner = is_new_owner

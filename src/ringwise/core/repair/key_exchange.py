@@ -26,8 +26,8 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.range_sync import RangeSync
-from ringwise.core.repair.remote import SyncFailed
 from ringwise.core.repair.report import Reason, reason_of
+from ringwise.core.repair.sync_peer import SyncFailed
 from ringwise.core.repair.tally import RepairTally
 
 DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds at the greatest rate, 20 MB
@@ -44,7 +44,7 @@ class KeyExchange(NodeProtocol):
         settle_register: Callable[[bytes], None],
     ) -> None:
         """`leave_out` gets the slots of keys that still differ."""
-        super().__init__(sync.remote.job.shared)
+        super().__init__(sync.remote.shared)
         self._sync, self._remote, self._tally = sync, sync.remote, tally
         self._leave_out, self._settle_register = leave_out, settle_register
         self._differing: deque[DifferingKey] = deque()

@@ -30,6 +30,7 @@ from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.plain_records import are_plain, have_own_checksums
 from ringwise.core.data.record import CHECKSUM, is_intact
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers.messages import DAMAGED, GROUPS, LEAVES, NOT_READY, OVERLOADED, ROOT, SLOTS, DigestsReply
 from ringwise.core.repair import merkle_tree
@@ -39,8 +40,8 @@ from ringwise.core.repair.intake import Intake, Merged
 from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT
 from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.ranges import Range, ranges_of, ranges_of_slots
-from ringwise.core.repair.remote import Remote, SyncFailed
 from ringwise.core.repair.report import Reason
+from ringwise.core.repair.sync_peer import SyncFailed, SyncPeer, reason_for
 
 AT_ONCE = {SLOTS: 8, LEAVES: 16}  # groups or slots in a question: an answer has 1,024 hashes, or 9 KB
 CHILDREN = {SLOTS: GROUP_SLOTS, LEAVES: merkle_tree.LEAVES}  # hashes for each of these
@@ -57,10 +58,10 @@ BATCH_BYTES = 512 * 1024  # if records vary, twice as much is under way, beside 
 
 
 class RangeSync(NodeProtocol):
-    """Syncs with one peer. All methods wait on the fiber of its job, and may raise SyncFailed."""
+    """Syncs with one peer. All methods wait on the fiber of its job, and may raise RemoteFailed."""
 
-    def __init__(self, remote: Remote, responder: HashResponder, intake: Intake, pace: Pace) -> None:
-        super().__init__(remote.job.shared)
+    def __init__(self, remote: SyncPeer, responder: HashResponder, intake: Intake, pace: Pace) -> None:
+        super().__init__(remote.shared)
         self.remote, self._job, self._peer = remote, remote.job, remote.peer
         self._responder, self._intake, self._pace = responder, intake, pace
         self.comparison = Comparison(remote, responder)
@@ -81,7 +82,7 @@ class RangeSync(NodeProtocol):
             return
         try:
             groups = self._compare_hashes(ROOT, [])[0] and self._compare_hashes(GROUPS, [])[0]
-        except SyncFailed as failure:
+        except RemoteFailed as failure:
             if failure.refusal != NOT_READY:
                 raise
             self.is_equal = False
@@ -185,10 +186,10 @@ class RangeSync(NodeProtocol):
                 for found in sync(keys):
                     upto = found.upto
                     yield found
-            except SyncFailed as failure:
+            except RemoteFailed as failure:
                 if failure.refusal not in (DAMAGED, OVERLOADED):
                     raise
-                yield Finding(upto, left_out=(failure.reason, keys.behind(upto).slots))
+                yield Finding(upto, left_out=(reason_for(failure), keys.behind(upto).slots))
 
     def _are_near(self, last: int, leaf: int) -> bool:
         """Returns whether few keys lie between two leaves of a slot. The leaves there are equal, so the peer has no more."""

@@ -23,14 +23,15 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import Work
+from ringwise.core.jobs.job import Job, never
+from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.lost_range import LostRange
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.comparison import Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import HashResponder
-from ringwise.core.repair.job import Job
 from ringwise.core.repair.ranges import Range
-from ringwise.core.repair.remote import Remote, SyncFailed, cannot_copy
+from ringwise.core.repair.sync_peer import SyncPeer, cannot_copy
 
 LOADS_MAX = 32  # at once; each is a read of its own at other owners
 RETRY_MS = 1_000.0
@@ -39,8 +40,8 @@ RETRY_MS = 1_000.0
 class _RangeRefill(NodeProtocol):
     """The progress with one lost range."""
 
-    def __init__(self, job: Job, responder: HashResponder, lost: LostRange) -> None:
-        super().__init__(job.shared)
+    def __init__(self, shared: SharedState, job: Job, responder: HashResponder, lost: LostRange) -> None:
+        super().__init__(shared)
         self._job, self._responder, self._lost = job, responder, lost
         topology, me = self._topology, self._peers.me
         numbers = sorted(set(topology.owner_set[lost.slots.start : min(lost.slots.stop, topology.slots)]))
@@ -57,11 +58,12 @@ class _RangeRefill(NodeProtocol):
         """Asks each owner in turn, as far as it answers, until enough of them have listed their keys."""
         for peer in self._unlisted:
             if not self.is_done:
-                with suppress(SyncFailed):  # `records_lost` stays, and the next call goes on at the same page
+                with suppress(RemoteFailed):  # `records_lost` stays, and the next call goes on at the same page
                     self._refill_from(peer)
 
     def _refill_from(self, peer: NodeId) -> None:
-        remote = Remote(self._job, peer, partial(cannot_copy, self._shared, peer), self._responder.tally)
+        obstacle = partial(cannot_copy, self._shared, peer)
+        remote = SyncPeer(self._shared, self._job, peer, obstacle, self._responder.tally)
         for found in Comparison(remote, self._responder).pages(self._unlisted[peer]):
             lost = [key for key in found.differing if self._lost.covers(storage_key(key.slot, key.rkey))]
             failed: list[DifferingKey] = []
@@ -114,7 +116,7 @@ class Refill(NodeProtocol):
         self._steps = steps
         self._losses = self._store.losses
         self._noted = 0  # the number of the last loss
-        self._job = Job(shared, self._plan)
+        self._job = shared.jobs.plan(self._plan, holds_records=never)  # It lists keys, and the loader fetches them.
         self.timer = self._job.timer
 
     def _plan(self) -> float:
@@ -136,7 +138,7 @@ class Refill(NodeProtocol):
         while True:  # the store may name further ranges, until the plan finds none
             for lost in list(losses.to_refill):
                 if lost not in ranges:
-                    ranges[lost] = _RangeRefill(self._job, self._responder, lost)
+                    ranges[lost] = _RangeRefill(self._shared, self._job, self._responder, lost)
                 ranges[lost].go_on()
                 is_current = (number, epoch) == (losses.number, self._topology.epoch) and lost in losses.to_refill
                 if is_current and ranges[lost].is_done and self._steps.is_loaded:

@@ -5,7 +5,7 @@ that had to be loaded. So before a tombstone is dropped, every member is asked t
 
     asked ─▶ all that was under way then has ended ─▶ also what that has started ─▶ and what that has started ─▶ answer
              generation 1                             2                             3
-             and at the end of each: no hints, and no states in a repair or a merge function
+             and at the end of each: no hints, and no job or other protocol holds a record
 
 An operation may start another one in the turn in which it ends: a read starts its repair. Or it hands a state to the
 background, which starts another one, and that one a third. No chain is longer. A request without an answer is given up after
@@ -28,7 +28,7 @@ GENERATIONS = 3
 
 
 class Background(Protocol):
-    """A protocol that sends states to other nodes by itself."""
+    """A protocol that keeps states for other nodes outside of a job. The barrier sees all jobs by itself (core/jobs/)."""
 
     @property
     def is_quiescent(self) -> bool:
@@ -76,7 +76,11 @@ class QuiescenceBarrier(NodeProtocol):
             new, self._new = self._new, {}
             for asker, (then, absent) in new.items():
                 self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then, absent)
-        if self._questions and all(protocol.is_quiescent for protocol in self._background):
+        if (
+            self._questions
+            and self._shared.jobs.is_quiescent
+            and all(protocol.is_quiescent for protocol in self._background)
+        ):
             self._questions = {asker: each for asker, each in self._questions.items() if not self._answer(each)}
         if self._questions:
             self._turn.next |= turn_end.QUIESCENCE

@@ -33,6 +33,8 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.fibers import wait
+from ringwise.core.jobs.job import never
+from ringwise.core.jobs.remote import NoAnswer, Remote, RemoteFailed
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import origin_of
 from ringwise.core.peers.chunks import Row, encode_rows
@@ -47,9 +49,6 @@ from ringwise.core.peers.messages import (
     WriteReply,
     encode,
 )
-from ringwise.core.repair.job import Job
-from ringwise.core.repair.remote import Remote, SyncFailed
-from ringwise.core.repair.report import Reason
 from ringwise.core.sink import Then
 from ringwise.core.tombstones.last_contact import Contact, LastContacts, Outage
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
@@ -119,7 +118,8 @@ class Reclaimer(NodeProtocol):
         self._room = ROUND_KEYS_MAX
         self._remotes: dict[NodeId, Remote] = {}
         self._is_running = False
-        self._job = Job(shared, self._plan)
+        # It waits for quiescence itself, and replaces a record only while the store still has the same one.
+        self._job = shared.jobs.plan(self._plan, holds_records=never)
 
     @property
     def absent(self) -> list[NodeId]:
@@ -158,14 +158,14 @@ class Reclaimer(NodeProtocol):
             self._job.sleep(PAUSE_SHARE * self._config.collect_after_ms)
             candidates = self._take_waiting()
             peers = sorted(self._topology.members.keys() - {self._peers.me, *absent})
-            self._remotes = {peer: Remote(self._job, peer, timeouts=QUIESCE_TIMEOUTS) for peer in peers}
+            patience_ms = QUIESCE_TIMEOUTS * self._config.request_timeout_ms
+            self._remotes = {peer: Remote(self._job, peer, patience_ms) for peer in peers}
             self._reclaim(candidates, absent)
-        except SyncFailed:
+        except RemoteFailed:
             self.failed += 1
         finally:
             self._is_running = False
-            while self._remotes:
-                self._remotes.popitem()[1].close()
+            self._remotes = {}
 
     def _reclaim(self, candidates: list[Candidate], absent: list[NodeId]) -> None:
         outage, wall_ms = self._quiesce(absent)
@@ -190,10 +190,8 @@ class Reclaimer(NodeProtocol):
         self._when_quiescent(self._peers.me, 0, absent, quiescent)
         deadline_ms = self._now.now_ms + QUIESCE_TIMEOUTS * self._config.request_timeout_ms
         replies = [answer() for answer in answers]
-        while not own:
-            if self._now.now_ms >= deadline_ms:
-                raise SyncFailed(Reason.NO_ANSWER)
-            self._job.pause(deadline_ms)
+        if not self._job.wait_until(lambda: own, deadline_ms):
+            raise NoAnswer
         replies += own
         return Outage([Contact(each.stamp, each.next_actor) for each in replies]), min(each.wall_ms for each in replies)
 

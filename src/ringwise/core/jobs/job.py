@@ -1,0 +1,163 @@
+"""A job runs its work on a fiber (core/fibers.py), so the work waits by calling a function.
+
+    questions = job.ask_each(owners, message, Reply)
+    job.wait_until(lambda: any(each.reply for each in questions), deadline_ms)
+
+A reply or a lost question resumes the job at once. A new topology, and a peer that comes or goes, resume it in the next run of
+the timers. Code that changes any other condition of the job calls `resume`.
+
+Invariant: a pause may end early, as a timer may run early. So every wait is a loop that tests its condition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Any, TypeAlias, TypeVar
+
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.errors import Failure
+from ringwise.core.fibers import Cancelled, Fibers, Future
+from ringwise.core.jobs.question import Asker, PeerQuestion, Question
+from ringwise.core.peers.messages import Answer, Message, NodeId, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.timers import SOON, Timer
+
+T = TypeVar("T")
+A = TypeVar("A", bound=Answer)
+
+# Returns whether the work has a record at present that it may still store or send. An old one could undo a deletion (V8).
+HoldsRecords: TypeAlias = Callable[[], bool]
+
+
+def always() -> bool:
+    return True
+
+
+def never() -> bool:
+    return False
+
+
+class Job:
+    """Gives a piece of work the means to wait. `Jobs` makes it (registry.py). Each method that waits may raise Cancelled."""
+
+    def __init__(self, peers: Peers, topology: Topology, fibers: Fibers, timer: Timer) -> None:
+        self.peers, self.topology, self.timer = peers, topology, timer
+        self.due_ms = inf  # The present pause ends then.
+        self.cancellations = 0
+        self._fibers, self._now = fibers, peers.now
+        self._pause: Future | None = None
+        self._open_questions: dict[Question[Any], None] = {}
+
+    def resume(self) -> None:
+        """Ends the pause of the work, if it is in one. The work runs within this call."""
+        pause, self._pause = self._pause, None
+        self.due_ms = inf
+        if pause is not None:
+            pause.set()
+
+    # -- waiting
+
+    def pause(self, until_ms: float = SOON) -> None:
+        """Waits for `resume`, or for the next run of the timer, which comes at this time at the latest."""
+        cancellations, self._pause = self.cancellations, Future()
+        self.due_ms = until_ms
+        self.timer.at(until_ms)
+        self._pause.get()
+        if cancellations != self.cancellations:
+            raise Cancelled
+
+    def wait_until(self, condition: Callable[[], object], deadline_ms: float) -> bool:
+        """Waits until the condition holds, and returns True. Returns False if the deadline comes first."""
+        while not condition():
+            if self._now.now_ms >= deadline_ms:
+                return False
+            self.pause(deadline_ms)
+        return True
+
+    def sleep(self, delay_ms: float) -> None:
+        self.wait_until(never, self._now.now_ms + delay_ms)
+
+    def wait(self, request: Callable[[Callable[..., None]], object]) -> Any:
+        """Makes a request that always calls its callback, and returns what the callback gets. A Failure is raised."""
+        outcomes: list[object] = []
+
+        def then(outcome: object = None) -> None:
+            outcomes.append(outcome)
+            self.resume()
+
+        request(then)
+        self.wait_until(lambda: outcomes, inf)
+        if isinstance(outcomes[0], Failure):
+            raise outcomes.pop(0)  # type: ignore[misc]  # In a variable, it would form a circle with its traceback.
+        return outcomes[0]
+
+    def list_rows(self, request: Callable[[Callable[..., None]], bool]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
+        """Returns the rows of a listing of the store, and the position behind them. Asks again while the store is too busy."""
+        pages: list[tuple[Any, int]] = []
+
+        def listed(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
+            pages.append((rows, upto))
+            self.resume()
+
+        while not request(listed):
+            self.pause()
+        self.wait_until(lambda: pages, inf)
+        return pages[0]
+
+    def for_each(self, work: Callable[[T], None], items: Iterable[T], at_once: int) -> None:
+        """Runs the work for each item on a fiber of its own, and waits for all. They use `fibers.wait`, and always finish."""
+        running = 0
+
+        def run(item: T) -> None:
+            nonlocal running
+            work(item)
+            running -= 1
+            self.resume()
+
+        for item in items:
+            running += 1
+            self._fibers.start(run, item)
+            while running >= at_once:
+                self.pause(inf)
+        self.wait_until(lambda: not running, inf)
+
+    # -- asking. None of these waits
+
+    def ask(
+        self, peer: NodeId, message: Message, kind: type[A], *, background: bool = False, in_parts: bool = False
+    ) -> PeerQuestion[A]:
+        """Sends a peer a request whose reply is of this kind. question.py says what `background` means.
+
+        With `in_parts`, a question in the background stays open for further replies.
+        """
+        return self.ask_each([peer], message, kind, background=background, in_parts=in_parts)[0]
+
+    def ask_each(
+        self,
+        peers: Iterable[NodeId],
+        message: Message,
+        kind: type[A],
+        *,
+        background: bool = False,
+        in_parts: bool = False,
+    ) -> list[PeerQuestion[A]]:
+        """Sends several peers the same request, as `ask` does."""
+        request_id: int = message.id  # type: ignore[union-attr]  # Each message that gets an `Answer` has one.
+        asker, frame = self._asker(), encode(message)
+        questions = [PeerQuestion(asker, peer, request_id, frame, kind, background, in_parts) for peer in peers]
+        for question in questions:
+            question.send()
+        return questions
+
+    def expect(self, node: NodeId) -> Question[Any]:
+        """Returns a question whose reply is no frame that `Peers` knows. The caller has the reply passed to `take`."""
+        return Question(self._asker(), node)
+
+    def close_questions(self) -> None:
+        """Ignores further replies to all questions so far. The end of the work does this, too."""
+        for question in list(self._open_questions):
+            question.close()
+
+    def _asker(self) -> Asker:
+        return Asker(self.peers, self.topology, self._open_questions, self.resume)

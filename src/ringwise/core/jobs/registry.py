@@ -1,0 +1,114 @@
+"""Starts the jobs of a node. So it knows all work that waits, and quiescence asks it (V8).
+
+    start   a short job, such as one for a page of a scan. Any number run side by side, and share two timers
+    plan    a job that lasts as long as the node, with a timer of its own. It runs one piece of work at a time
+
+The timer of a planned job first calls its *plan*, which says what the job should be doing. So a new topology document cancels
+outdated work wherever it waits. Nobody cancels a short job: its waits have deadlines, and it ends by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.fibers import Cancelled, Fibers
+from ringwise.core.jobs.job import HoldsRecords, Job, always
+from ringwise.core.peers.requests import Peers
+
+
+class Jobs:
+    """The jobs of one node."""
+
+    def __init__(self, peers: Peers, topology: Topology, fibers: Fibers) -> None:
+        self.peers, self.topology, self.fibers = peers, topology, fibers
+        self._under_way: dict[Job, HoldsRecords] = {}
+        self._short: dict[Job, None] = {}
+        self._timer = peers.timers.add(self._resume_due)
+        peers.timers.add(self._resume_others)
+
+    @property
+    def is_quiescent(self) -> bool:
+        """Returns whether no job holds a record (V8)."""
+        return not any(holds_records() for holds_records in self._under_way.values())
+
+    def start(self, work: Callable[[Job], None], *, holds_records: HoldsRecords = always) -> None:
+        """Runs the work as a short job, until it ends or waits.
+
+        Quiescence needs a moment in which no job holds a record. So work that clients cause all the time must not hold any.
+        """
+        self.fibers.start(self._run_short, work, holds_records)
+
+    def plan(self, plan: Callable[[], float], *, holds_records: HoldsRecords = always) -> PlannedJob:
+        """Returns a job that lasts. Between two pieces of work, it holds no record.
+
+        `plan` calls `run` or `cancel`, and returns when it wants to be called again. It is also called after the work.
+        """
+        return PlannedJob(self, plan, holds_records)
+
+    def run(self, job: Job, work: Callable[[], None], holds_records: HoldsRecords) -> None:
+        """Runs the work of a job on the present fiber. The work of all jobs passes here."""
+        self._under_way[job] = holds_records
+        try:
+            with suppress(Cancelled):
+                work()
+        finally:
+            del self._under_way[job]
+            job.close_questions()
+
+    def _run_short(self, work: Callable[[Job], None], holds_records: HoldsRecords) -> None:
+        job = Job(self.peers, self.topology, self.fibers, self._timer)
+        self._short[job] = None
+        try:
+            self.run(job, lambda: work(job), holds_records)
+        finally:
+            del self._short[job]
+
+    def _resume_due(self) -> float:
+        now_ms = self.peers.now.now_ms
+        for job in [job for job in self._short if job.due_ms <= now_ms]:
+            job.resume()
+        return min((job.due_ms for job in self._short), default=inf)
+
+    def _resume_others(self) -> float:
+        """Lets the short jobs test their conditions. Only `Timers.wake_all` sets this timer."""
+        now_ms = self.peers.now.now_ms
+        for job in [job for job in self._short if job.due_ms > now_ms]:
+            job.resume()
+        return inf
+
+
+class PlannedJob(Job):
+    """Runs one piece of work at a time, as its plan says. The work waits only by the methods of its job."""
+
+    def __init__(self, jobs: Jobs, plan: Callable[[], float], holds_records: HoldsRecords) -> None:
+        super().__init__(jobs.peers, jobs.topology, jobs.fibers, jobs.peers.timers.add(self._go_on))
+        self.timer.name = plan.__qualname__
+        self.purpose: object = None  # of the last work, unless that was cancelled
+        self._jobs, self._plan, self._holds_records = jobs, plan, holds_records
+
+    def _go_on(self) -> float:
+        pause, due_ms = self._pause, self._plan()
+        if pause is self._pause:
+            self.resume()
+        return due_ms
+
+    def run(self, purpose: object, work: Callable[[], None]) -> None:
+        """Begins the work in the place of any other, unless it was already begun for an equal purpose."""
+
+        def work_and_plan() -> None:
+            work()
+            self.timer.wake()
+
+        if purpose != self.purpose:
+            self.cancel()
+            self.purpose = purpose
+            self._fibers.start(self._jobs.run, self, work_and_plan, self._holds_records)
+
+    def cancel(self) -> None:
+        """Ends the work where it waits. The work itself must not call this."""
+        self.purpose = None
+        self.cancellations += 1
+        self.resume()
