@@ -58,7 +58,7 @@ class MemberStatus:
     slots_planned: int = 0  # after the change that is under way
     conditions: dict[str, str] = field(default_factory=dict)  # by name: what is wrong with it / what to do
     version: str = ""  # of Ringwise
-    hints_waiting: int = 0  # writes that it keeps for other owners, or for the register of their key
+    hints_waiting: int = 0  # writes that it keeps for other owners, or for a linearizable key
     refused_commands: dict[str, int] = field(default_factory=dict)  # that are not served, by name
     refused_for: dict[str, dict[str, int]] = field(default_factory=dict)  # the others, by reason (wire/refusals.py)
     silence: str = ""  # why its own address gave no answer

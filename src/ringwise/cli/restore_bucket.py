@@ -34,8 +34,8 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.register import decode
 from ringwise.core.data.merging.versions import seen_dots
+from ringwise.core.data.record import state_of
 from ringwise.core.data.types.counter import is_session
 from ringwise.server.commands.admin.buckets import described
 from ringwise.server.commands.keys.dump import dumped
@@ -123,7 +123,7 @@ def _sessions_in(state: bytes) -> bytes:
 
 def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
     """What the replies of RW.DUMP would tell of it."""
-    state, now_ms = indexed_if_large(decode(record).state), wall_ms()
+    state, now_ms = indexed_if_large(state_of(record)), wall_ms()
 
     def versions_at(cursor: bytes) -> Any:
         return dumped(key, state, bucket, now_ms, cursor, 0)[1:]

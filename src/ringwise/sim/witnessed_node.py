@@ -12,7 +12,7 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.collection_changes import covering
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
@@ -77,8 +77,8 @@ class WitnessedStore(Store):
     owns: Callable[[int], bool]  # whether this node owns a slot: only what owners drop tells something about the others
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
-        # These states replace each other without siblings: those of a register (checks/linearizability.py), and votes on steps.
-        if is_register(record) or rkey.startswith(HINTS.prefix):
+        # These states replace each other without siblings: those of 0.4.0 that need conversion, and votes on steps.
+        if needs_conversion(record) or rkey.startswith(HINTS.prefix):
             super().put(slot, rkey, base, record)
             return
         if self.owns(slot):
@@ -107,7 +107,7 @@ class WitnessedStore(Store):
 
     def _report(self, rkeys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
         for position, rkey in enumerate(rkeys):
-            if position not in refused and not is_register(records[position]):
+            if position not in refused and not needs_conversion(records[position]):
                 self.witness.record_stored(self.name, rkey, records[position])
         return refused
 

@@ -28,7 +28,7 @@ from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable, refuses
-from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.merging.validation import is_state, is_state_or_delta
 from ringwise.core.data.record import head_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.leases.poll import Poll, Polls
@@ -117,7 +117,7 @@ def _is_evictable(change: bytes, upto: int) -> bool:
 def _has_passed(change: bytes, record: bytes) -> bool:
     if deltas.is_delta(change) and versions.is_hidden(record, record):  # an earlier race has left that value
         return False
-    if not (is_state(change) or deltas.is_delta(change)) or (value := versions.newest(head_of(record))) is None:
+    if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:
         return False
     return not (versions.seen_dots(change).has(*value.dot) or versions.has_seen_all(record, change))
 

@@ -25,7 +25,7 @@ from ringwise.core.consensus.intents import Intent
 from ringwise.core.consensus.roll_call import Roll, RollCalls
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
-from ringwise.core.leases.granter import IN_REGISTER
+from ringwise.core.leases.granter import IS_LINEARIZABLE
 from ringwise.core.leases.holder import Claim, Reserving
 from ringwise.core.operations.group import Outcome, WideStep
 from ringwise.core.operations.table import Step
@@ -331,7 +331,7 @@ class Hold(Claim, HeldKey):
 
     def are_grants_alike(self, checksum: bytes | None) -> bool:
         """Whether the others have told this checksum of an ordinary record, even if that is no read for the steps."""
-        return checksum not in (None, IN_REGISTER) and {*self.told} == {None, checksum}
+        return checksum not in (None, IS_LINEARIZABLE) and {*self.told} == {None, checksum}
 
     def names(self) -> Names:
         all_ = [each.step.names() for each in self.running]

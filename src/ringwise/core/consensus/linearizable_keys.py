@@ -19,9 +19,8 @@ from ringwise.core.consensus.linearizable_expiry import certain_ms, is_due
 from ringwise.core.consistency import LINEARIZABLE, SYNCED, SYNCED_IN_EACH, Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
-from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.merging.outline import is_outline
-from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Busy, Failure, NoMajority, ReadNotAnswered, UnknownOutcome, as_unknown
@@ -114,7 +113,7 @@ class LinearizableKeys(NodeProtocol):
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
     def settle(self, rkey: bytes, sink: Sink = NULL_SINK) -> None:
-        """Converts a stored register, so that its owners become equal. Repair cannot do that (V10)."""
+        """Converts a stored record of 0.4.0, so that its owners become equal. Repair cannot do that (V10)."""
         if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))) is not None:
             self.run(key_of(rkey), Step(MARK), LINEARIZABLE, sink, 0, bucket)
 
@@ -157,7 +156,7 @@ class _Read(Shown):
     def found(self, index: int, record: bytes) -> None:
         try:
             at_ms = certain_ms(self._now, record) if is_linearizable(record) else self._now.wall_ms
-            needs_step = is_register(record) or (not self._is_agreed and is_due(record, at_ms))
+            needs_step = needs_conversion(record) or (not self._is_agreed and is_due(record, at_ms))
         except PageUnreadable as fault:
             self._sink.failed(index, fault.failure)
             return

@@ -18,8 +18,7 @@ from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Waiting
 from ringwise.core.consensus.step_records import is_same_record, revives, size_of_change
 from ringwise.core.consensus.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Abandoned, Busy, Cause, Failure, Interrupted, Refused
@@ -139,7 +138,7 @@ class ReadSet(Drafts):
             self._within_step(partial(self._load, held))
         store.pin(held.rkey)  # if the cache evicted the record, the steps would have to run again
         held.local = local
-        if held.others and self.is_linearizable and is_register(held.others) and not has_mark(local):
+        if held.others and self.is_linearizable and needs_conversion(held.others) and not has_mark(local):
             record = held.others  # what a majority has, this node included
         else:
             record = versions.merge(local, held.others) if held.others else local

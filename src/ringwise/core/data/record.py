@@ -248,6 +248,11 @@ def is_ordinary_state(record: bytes) -> bool:
     return bool(record) and PLAIN <= record[FORM_AT] <= ROWS
 
 
+def is_simple(record: bytes) -> bool:
+    """Returns whether the record is plain or general. Such a one has no members and no pages, so it is quick to examine."""
+    return len(record) > FORM_AT and record[FORM_AT] < ROWS
+
+
 def is_row(sibling: Sibling) -> bool:
     """Whether a version belongs to one member of a set or sorted set, or to one field of a hash (or_set.py, or_map.py)."""
     return sibling.content_type.startswith(ROW_TYPES)
@@ -510,6 +515,11 @@ def _decode_head(head: bytes) -> Record:
     if len(values) != 1 or values[0].content_type[:1] == "\0" or values[0].tombstone or values[0].value:
         raise RecordDamaged("its head has not exactly one empty value")
     return state
+
+
+def state_of(record: bytes) -> bytes:
+    """Returns the state of a key. That is the record itself, unless it is a register."""
+    return state_in_register(record) if len(record) > FORM_AT and record[FORM_AT] == REGISTER else record
 
 
 def register_head(record: bytes) -> bytes:

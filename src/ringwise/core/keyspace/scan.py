@@ -33,8 +33,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.outline import outline
-from ringwise.core.data.merging.register import decode
-from ringwise.core.data.record import head_of, size_of
+from ringwise.core.data.record import head_of, size_of, state_of
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.glob import EVERY_KEY, matcher
 from ringwise.core.keyspace.verdicts import ByOwner, DeadCopies, Names, agreed, verdict_on
@@ -498,7 +497,7 @@ class _Reads(Collector):
         return OUTLINE
 
     def found(self, index: int, record: bytes) -> None:
-        record = decode(record).state if index in self._read_again else record
+        record = state_of(record) if index in self._read_again else record
         self.size += size_of(record)
         try:
             record = outline(record, self._wall_ms)

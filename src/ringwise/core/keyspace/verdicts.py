@@ -17,12 +17,12 @@ from operator import eq
 from typing import TypeAlias
 
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES_DEFAULT
+from ringwise.core.data.collections.indexed_collection import may_be_large_collection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PLAIN, ROWS, head_of
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PLAIN, head_of
 from ringwise.core.peers.messages import NodeId, ScanReply
 
 _UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # A verdict begins with one of them. A key with any other one is read, too.
@@ -38,7 +38,7 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
     form = record[FORM_AT]
     if form == PLAIN:
         return _ALIVE + record[:CHECKSUM_BYTES]
-    if (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
+    if may_be_large_collection(record) or versions.is_partial(record):
         return _UNJUDGED
     if is_linearizable(record):  # Only a deletion needs no clock, such as the release of a lock.
         is_deleted = form == GENERAL and versions.visible_version(record, 0) is None

@@ -25,8 +25,7 @@ from msgspec import structs
 from ringwise.core import turn_end
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, key_of
-from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.local.eviction import Eviction
@@ -35,7 +34,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
 
-IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
+IS_LINEARIZABLE = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
@@ -177,7 +176,7 @@ class Reservations(NodeProtocol):
     def checksum(self, rkey: bytes, record: bytes | None) -> bytes | None:
         """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
         if record and is_linearizable(record):
-            return IN_REGISTER
+            return IS_LINEARIZABLE
         if rkey in self.open_groups:
             return IN_GROUP
         if not record:
@@ -308,7 +307,7 @@ class Reservations(NodeProtocol):
         for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
             slot, rkey, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
             record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, rkey)
-            if record is None or (is_register if is_synced else is_linearizable)(record) or name in self._doubted:
+            if record is None or (needs_conversion if is_synced else is_linearizable)(record) or name in self._doubted:
                 continue
             if name in asker.receipts and self._store.find(slot, asker.receipts[name]) != b"":
                 continue

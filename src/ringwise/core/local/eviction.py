@@ -13,11 +13,9 @@ from functools import partial
 from math import inf
 
 from ringwise.core import turn_end
-from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import POSITION_BITS, is_memory_row
-from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
-from ringwise.core.data.merging.register import decode, is_register
+from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -72,10 +70,8 @@ class Eviction(NodeProtocol):
 
     def may_be_overwritten(self, slot: int, record: bytes) -> bool:
         """Whether this node may have evicted a later write of the same key. A mere promise does not protect an old value."""
-        if is_register(record):
-            register = decode(record)
-            record = register.state if register.accepted == NO_BALLOT else b""
-        return bool(record) and not has_mark(record) and versions.max_stamp(record) < self.may_lack_upto(slot)
+        state = conversion.without_promise(record)
+        return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < self.may_lack_upto(slot)
 
     def evict(self, slot: int, rkey: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner

@@ -16,10 +16,9 @@ from collections import deque
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS
-from ringwise.core.data.merging import register
+from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import is_linearizable, is_set_aside
-from ringwise.core.data.merging.versions import has_seen_all
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.local.interface import Store
 from ringwise.core.local.journal import Journal
@@ -56,19 +55,12 @@ class LateWrites:
             self.add(key)
 
     def keep_replaced(self, rkey: bytes, record: bytes, *before: bytes) -> None:
-        """The result of a merge takes the place of those `before`. If it is linearizable, this keeps what it has set aside.
-
-        That a register has seen a state proves nothing, because what it has accepted need not last.
-        """
-        if not (is_linearizable(record) or any(map(register.is_register, before))):
+        """The result of a merge takes the place of those `before`. If it is linearizable, this keeps what it has set aside."""
+        if not (is_linearizable(record) or any(map(needs_conversion, before))):
             return
         self._synced_log.note()
-        ordinary = register.decode(record).ordinary
-        for each in before:
-            if register.is_register(record) or register.is_register(each) or is_set_aside(each):
-                state = register.decode(each).ordinary
-                if state and not has_seen_all(ordinary, state):
-                    self.keep(rkey, state)
+        for state in conversion.states_set_aside(record, before):
+            self.keep(rkey, state)
 
     def add(self, key: bytes) -> None:
         """Adds a row to the index."""

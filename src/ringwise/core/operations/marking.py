@@ -1,5 +1,5 @@
-"""What a linearizable step does to a record beside its operations (V10): it converts a register, ends what has expired, and
-adds the mark."""
+"""What a linearizable step does to a record beside its operations (V10): it converts a record of 0.4.0, ends what has expired,
+and adds the mark."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ from functools import reduce
 from msgspec import structs
 
 from ringwise.core.data import record as records
-from ringwise.core.data.ballots import NO_BALLOT
-from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.conversion import lasting
+from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
-from ringwise.core.data.merging.linearizable import has_mark
-from ringwise.core.data.merging.register import Register, decode
+from ringwise.core.data.merging.linearizable import has_mark, needs_conversion
+from ringwise.core.data.record import state_of
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.late import with_late
 from ringwise.core.operations.strings import DELETE
@@ -47,15 +45,14 @@ def mark(draft: Draft) -> None:
         draft.record = versions.with_mark(state)
 
 
-def as_one_register(answers: Sequence[bytes], owners: int) -> bytes:
-    """The state that a majority with these records has, as a register. Some of them are registers, and none has the mark."""
-    copies = list(map(decode, answers))
-    agreed = lasting(copies, [each.accepted for each in copies], owners)
-    ordinary = sorted(filter(None, (each.ordinary for each in copies)), key=versions.max_stamp)
-    state = reduce(versions.merge, ordinary, b"") if agreed is None else reduce(with_late, ordinary, agreed.state)
-    return Register(NO_BALLOT, NO_BALLOT, state).encode()
+def merge_unconverted(answers: Sequence[bytes], owners: int) -> bytes:
+    """Returns the state of a majority with these records, as a record that still needs conversion. None of them has the mark."""
+    agreed = conversion.lasting(answers, answers, owners)
+    ordinary = sorted(filter(None, map(conversion.ordinary_state, answers)), key=versions.max_stamp)
+    state = reduce(versions.merge, ordinary, b"") if agreed is None else reduce(with_late, ordinary, state_of(agreed))
+    return conversion.unconverted(state)
 
 
-def converted(register: bytes, dots: DotSource) -> bytes:
-    """The marked record that takes the place of a register, which is the same at a majority, or comes from `as_one_register`."""
-    return versions.with_mark(decode(register).state or ended(b"", dots))
+def converted(record: bytes, dots: DotSource) -> bytes:
+    """Returns the record of a linearizable key with the mark. It is the same at a majority, or comes from `merge_unconverted`."""
+    return versions.with_mark(state_of(record) or ended(b"", dots)) if needs_conversion(record) else record

@@ -21,7 +21,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import is_to_plan
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
@@ -116,7 +116,7 @@ class GivenUpSlots(CopySearch):
         own = self._store.find(slot, rkey)
         if own is None:  # if that fails, the search asks again
             self._loader.load(slot, rkey, partial(self._has_loaded, self._job.purpose, rkey, theirs), lambda _: None)
-        elif is_register(own) or is_register(theirs):  # repair brings no state below a promise, or with a fast ballot
+        elif needs_conversion(own) or needs_conversion(theirs):  # a merge may refuse such a state
             self._settle(
                 rkey, Then(partial(self._has_settled, self._job.purpose, rkey))
             )  # if it fails, the search asks again

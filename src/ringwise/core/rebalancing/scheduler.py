@@ -42,7 +42,7 @@ from ringwise.core.cluster.slot_moves import (
     start_copying,
 )
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.merging import register
+from ringwise.core.data.merging import conversion
 from ringwise.core.local.late_writes import written_row
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
@@ -173,7 +173,7 @@ class Rebalancing(NodeProtocol):
         return self._part
 
     def _is_disputed(self, late_write: bytes) -> bool:
-        """R7: whether one donor had a fast state of the key, and another one an ordinary write that this state lacks.
+        """R7: whether one donor had a tentative state of the key, and another one an ordinary write that this state lacks.
 
         The copy would count as a vote that the earlier owner may never have given. So the handover of the write comes first,
         in which the other owners decide, if enough are left.
@@ -184,7 +184,7 @@ class Rebalancing(NodeProtocol):
         if replicas.filling != self._peers.me or not replicas.is_majority(replicas.writers):
             return False
         record = self._store.find(slot, rkey)
-        return record is None or register.is_fast(register.decode(record).accepted)
+        return record is None or conversion.is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
         """Whether this node is declared lost, and has been among the others for a while."""

@@ -128,7 +128,7 @@ class PeerRepair(NodeProtocol):
         intake = Intake(shared, repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
         self._pace = Pace(shared, self._keys_per_s)
         self.sync = RangeSync(self._remote, repair.responder, intake, self._pace)
-        self.exchange = KeyExchange(self.sync, repair.tally, partial(round_.leave_out, peer), repair.settle_register)
+        self.exchange = KeyExchange(self.sync, repair.tally, partial(round_.leave_out, peer), repair.convert)
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
     def run(self) -> None:
@@ -204,13 +204,13 @@ class AntiEntropy(NodeProtocol):
         catch_up: CatchUp,
         eviction: Eviction,
         holds_up: Callable[[NodeId], bool],
-        settle_register: Callable[[bytes], None],
+        convert: Callable[[bytes], None],
     ) -> None:
-        """`settle_register` gets the row key of a linearizable key whose owners cannot be repaired (V10)."""
+        """`convert` gets the row key of a linearizable key whose owners cannot be repaired (V10)."""
         super().__init__(shared)
         self.catch_up = catch_up
         self.eviction = eviction
-        self.settle_register = settle_register
+        self.convert = convert
         self.tally = RepairTally()
         self.account = self._store.budget.account(lambda: self._now.now_ms)
         self.responder = HashResponder(shared, self.tally, holds_up)

@@ -17,8 +17,7 @@ from collections.abc import Callable
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import extra_room_of, is_memory_row
-from ringwise.core.data.merging.linearizable import has_mark
-from ringwise.core.data.merging.register import decode, is_register
+from ringwise.core.data.merging import conversion
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.local.interface import UNREADABLE
 from ringwise.core.local.shared_state import NodeProtocol
@@ -41,12 +40,12 @@ class KeyExchange(NodeProtocol):
         sync: RangeSync,
         tally: RepairTally,
         leave_out: Callable[[Reason, list[int]], None],
-        settle_register: Callable[[bytes], None],
+        convert: Callable[[bytes], None],
     ) -> None:
         """`leave_out` gets the slots of keys that still differ."""
         super().__init__(sync.remote.shared)
         self._sync, self._remote, self._tally = sync, sync.remote, tally
-        self._leave_out, self._settle_register = leave_out, settle_register
+        self._leave_out, self._convert = leave_out, convert
         self._differing: deque[DifferingKey] = deque()
         self.batch: list[DifferingKey] = []  # their records are under way (V8)
         self._not_before_ms = 0.0
@@ -93,8 +92,8 @@ class KeyExchange(NodeProtocol):
             slot = slot_of_row(rkey)
             if state is None:
                 self._leave_out(Reason.UNREADABLE, [slot])
-            elif is_register(theirs) and not has_mark(state) and decode(state).accepted < decode(theirs).accepted:
-                self._settle_register(rkey)
+            elif conversion.is_refused(theirs, state):
+                self._convert(rkey)
                 self._leave_out(Reason.STILL_DIFFERS, [slot])
             elif state[CHECKSUM] != theirs[CHECKSUM]:
                 if rows and size + size_of(state) > self._config.frame_bytes_max:  # B3

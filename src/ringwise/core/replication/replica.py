@@ -21,15 +21,13 @@ from typing import Any, Protocol
 from msgspec import Struct, structs
 
 from ringwise.core import turn_end
-from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import MARK_ACTOR, is_linearizable, refuses
-from ringwise.core.data.merging.register import decode, is_register
+from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging.linearizable import MARK_ACTOR, is_linearizable, needs_conversion, refuses
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches
@@ -263,7 +261,7 @@ class Replica(NodeProtocol):
             self._write_large(link, message, chunk, position, local)
         elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))
-        elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
+        elif local and record and local[:8] == chunk.bases[position] and not needs_conversion(record):
             self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
             return True
         elif type(local) is not bytes and self._needs_long_join(rkey, local, record):
@@ -305,9 +303,9 @@ class Replica(NodeProtocol):
 
     def _refuse_ordinary(self, link: Link, message: Write, slot: int, rkey: bytes, local: bytes, record: bytes) -> int:
         """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
-        if type(message) in _OF_LINEARIZABLE and is_register(local):
+        if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
             return messages.LACKING  # it is this node that has missed the conversion
-        if not record and is_memory_row(rkey) and is_register(local):
+        if not record and is_memory_row(rkey) and needs_conversion(local):
             self._evict_ordinary(slot, rkey, local)
         if self._topology.stores(link.peer, slot):
             self._hints.keep(link.peer, [rkey], False)
@@ -315,10 +313,10 @@ class Replica(NodeProtocol):
 
     def _evict_ordinary(self, slot: int, rkey: bytes, local: bytes) -> None:
         """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
-        register = decode(local)
-        if register.accepted == NO_BALLOT and register.state:
-            self._dots.retire(register.state)
-            self._journal.store(slot, rkey, local[:8], register._replace(state=b"").encode())
+        state = conversion.without_promise(local)
+        if state and not needs_conversion(state):
+            self._dots.retire(state)
+            self._journal.store(slot, rkey, local[:8], conversion.with_state(local, b""))
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
         """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
@@ -327,7 +325,7 @@ class Replica(NodeProtocol):
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
             # V10: it may have voted meanwhile, without this write.
-            if is_register(self._store.find(slot, rkey) or b"") and not _is_stub_with_mark(stub):
+            if needs_conversion(self._store.find(slot, rkey) or b"") and not _is_stub_with_mark(stub):
                 reply.refused.append((position, messages.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
@@ -411,7 +409,7 @@ class Replica(NodeProtocol):
     def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
         """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""
         local = self._store.find(slot, rkey)
-        if local and not (is_register(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
+        if local and not (needs_conversion(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
             self._merge(link, slot, rkey, local, change, 0, WriteReply(0, [], [], []))
 
     def _fill_gap(self, link: Link, slot: int, rkey: bytes) -> None:
@@ -607,7 +605,7 @@ def _is_stub_with_mark(record: bytes) -> bool:
 
 def _is_sifted(local: bytes, record: bytes) -> bool:
     """Whether their merge may have to read all pages of a large collection."""
-    return is_worth_ranges(local) and not is_register(local) and is_state(record)
+    return is_worth_ranges(local) and not needs_conversion(local) and is_state(record)
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:

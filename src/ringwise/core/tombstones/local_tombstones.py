@@ -29,10 +29,9 @@ from ringwise.core.data.collections.head import collection_in, has_pages
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
-from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable
-from ringwise.core.data.merging.register import has_base, has_promise_after, is_register, without_state
-from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, ROWS
+from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable, needs_conversion
+from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -108,8 +107,6 @@ class LocalTombstones(NodeProtocol):
         def is_dead(record: bytes) -> bool:
             """HOT"""
             at_ms = since_ms - lag_ms if lag_ms and is_linearizable(record) else since_ms  # R7: on the slowest clock
-            if not record or record[FORM_AT] < ROWS:
-                return versions.is_dead(record, at_ms)
             try:
                 return versions.is_dead(record, at_ms)
             except PageUnreadable:
@@ -246,8 +243,8 @@ class LocalTombstones(NodeProtocol):
                         lookup.same.append(position)
             elif not (local := record[:DIGEST_BYTES]):
                 lookup.absent.append(position)
-            elif record[FORM_AT] == REGISTER and has_base(record):
-                # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
+            elif needs_conversion(record) and conversion.hides_ordinary_state(record):
+                # V10: once some owners had dropped a tentative state, it would not count, and the hidden value would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
                     self._linearizable.settle(rkey)
             elif local == digest and (confirmed or is_dead(record)):
@@ -307,12 +304,12 @@ class LocalTombstones(NodeProtocol):
                 if record == ONLY_MARK or not is_linearizable(record):
                     self._dots.retire(record)
                     gone.append((slot, rkey, record))
-                elif record[FORM_AT] != REGISTER:  # V10: its tombstone could replace a SET that others have taken
+                elif not needs_conversion(record):  # V10: its tombstone could replace a SET that others have taken
                     self._dots.retire(record)
                     self._journal.store(slot, rkey, digest, ONLY_MARK)
-                elif not (has_base(record) or has_promise_after(record, stamp)):  # V10: a proposer may go on from it
+                elif (left := conversion.without_dead_state(record, stamp)) is not None:
                     self._dots.retire(record)
-                    self._journal.store(slot, rkey, digest, without_state(record))
+                    self._journal.store(slot, rkey, digest, left)
         self._journal.remove(gone)
         own = (record for slot, _, record in gone if self._topology.owners[slot][0] == self._peers.me)
         with suppress(PageUnreadable):  # it is only a metric
@@ -323,8 +320,8 @@ class LocalTombstones(NodeProtocol):
             if not record:  # it was dropped as a whole
                 continue
             try:
-                if is_register(record):
-                    self._drop_from_register(slot, rkey, record, names)
+                if needs_conversion(record):
+                    self._drop_by_step(slot, rkey, record, names)
                     continue
                 left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
                 self._journal.store(slot, rkey, base, left)
@@ -348,7 +345,7 @@ class LocalTombstones(NodeProtocol):
         self._journal.remove([(remains.slot, rkey, remains.record) for rkey, remains in found.items()])
         return list(compress(records, map(not_, known)))
 
-    def _drop_from_register(self, slot: int, rkey: bytes, record: bytes, names: list[bytes]) -> None:
+    def _drop_by_step(self, slot: int, rkey: bytes, record: bytes, names: list[bytes]) -> None:
         """V10: the owners have to agree on this change. If they do not, the members are due again later."""
         bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:

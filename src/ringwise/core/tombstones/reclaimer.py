@@ -28,8 +28,7 @@ from ringwise.core.data.collections.collection_sync import is_stub, progress_of
 from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import lifetime
-from ringwise.core.data.merging.linearizable import MARK_DOT
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import MARK_DOT, needs_conversion
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.fibers import wait
@@ -74,7 +73,7 @@ class Candidate(NamedTuple):
     @classmethod
     def of(cls, rkey: bytes, record: bytes, wall_ms: int) -> Candidate | None:
         """Returns None if this dead record has to stay as it is. A worker may call it."""
-        if is_memory_row(rkey) or is_register(record) or versions.is_partial(record):
+        if is_memory_row(rkey) or needs_conversion(record) or versions.is_partial(record):
             return None
         dead = DeadState.of(record, wall_ms)
         if not (dead.has_remainder(wall_ms) or origin_of(key_of(rkey))):

@@ -11,8 +11,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consistency import level_named
-from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
@@ -51,7 +50,7 @@ class OwnCopies(Drafts):
         for key in keys:
             if key not in rows:
                 slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
-                if self._repairs_all or (record := find(slot, rkey)) is None or (record and is_register(record)):
+                if self._repairs_all or (record := find(slot, rkey)) is None or (record and needs_conversion(record)):
                     left.append(key)
                 else:
                     rows[key] = slot, rkey, record
@@ -61,12 +60,12 @@ class OwnCopies(Drafts):
             bytes_max -= self._load(some)
 
     def _load(self, keys: list[bytes]) -> int:
-        """Returns the size of their records. Only an agreed step may convert a register (R7)."""
+        """Returns the size of their records. Only an agreed step may convert a record (R7)."""
         rows, loader = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys], self._shared.loader
-        if self._repairs_all or any(map(is_register, records := loader.records_of(rows))):
+        if self._repairs_all or any(map(needs_conversion, records := loader.records_of(rows))):
             self._repair(keys)
             records = loader.records_of(rows)
-        if any(map(is_register, records)):
+        if any(map(needs_conversion, records)):
             raise Conflict
         for key, row, record in zip(keys, rows, records, strict=True):
             self.rows.setdefault(key, (*row, record))

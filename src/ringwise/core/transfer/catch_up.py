@@ -18,14 +18,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import long_join, versions
-from ringwise.core.data.merging.register import decode, is_register
+from ringwise.core.data.merging import conversion, long_join, versions
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString, is_paged
@@ -290,9 +288,9 @@ class CatchUp(NodeProtocol):
             self.end(question, local)
         elif not is_intact(record):
             self.end(question, None)
-        elif is_register(record) and not question.callbacks and (register := decode(record)).accepted == NO_BALLOT:
+        elif not question.callbacks and (ordinary := conversion.without_promise(record)) is not record:
             # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the holder's write.
-            self._merge(question, register.state)
+            self._merge(question, ordinary)
         elif question.stored and self.is_long_join(question.rkey, local, record):
             self._stop_waiting(question)
             if question.transfer is not None:  # the join needs its room

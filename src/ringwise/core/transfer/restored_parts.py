@@ -38,8 +38,8 @@ from ringwise.core.data.collections.pages import Leaf, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows
 from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.merging import register
-from ringwise.core.data.merging.validation import check_record, check_versions
+from ringwise.core.data.merging import conversion
+from ringwise.core.data.merging.validation import check_record, check_versions, fits_collection
 from ringwise.core.data.record import CHECKSUM, ROW_TYPES, Dot, Record, is_row, pack
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.errors import RecordDamaged
@@ -69,7 +69,7 @@ def parts_of(rkey: bytes, record: bytes) -> Iterator[bytes]:
     assert state is not None
     if sorted_set := state.by_type.get(SORTED.entry):
         sorted_set.in_order()
-    rest = _with_state(record, records.encode(state.with_siblings(list(state.others))))
+    rest = conversion.with_state(record, records.encode(state.with_siblings(list(state.others))))
     head: _Head | None = _Head(rkey, record[CHECKSUM], list(state.by_type), rest, sorted(state.progress.missing))
     part, size = Part(head, [], False), 0
     for number, tree in enumerate(state.trees):
@@ -101,7 +101,7 @@ class Assembly(Struct, frozen=True):
         rest = records.unpack(head.rest)
         if not 0 < len(roles) == len({*roles} & {*ROW_TYPES}) or any(map(is_row, rest.siblings)):
             raise RecordDamaged("its head has members, or no type")
-        if register.has_base(head.rest) or (not register.is_register(head.rest) and records.encode(rest) != head.rest):
+        if not fits_collection(head.rest):
             raise RecordDamaged("its head has no form that a large collection has")
         kinds = [kind for role in roles for kind in (ListRows if role in IN_ORDER else Rows, Tree, derived_class(role))]
         snapshot = Snapshot()
@@ -145,7 +145,7 @@ class Assembly(Struct, frozen=True):
         """After the last part."""
         bodies, rest = list(map(self._body, range(len(self.totals)))), self.rest
         state = of_bodies(bodies, rest.siblings, Progress.of(rest, self.head.missing), rest.world, rest.partial)
-        record = _with_state(self.head.rest, state)
+        record = conversion.with_state(self.head.rest, state)
         if self.lacking or not all(body.rows.size for body in bodies) or record[CHECKSUM] != self.head.checksum:
             raise RecordDamaged("its parts do not add up")
         return record
@@ -187,7 +187,3 @@ class Assembly(Struct, frozen=True):
 
 def _hash_of(tree: int, entries: Iterable[tuple[bytes, bytes]]) -> int:
     return reduce(xor, map(xxh3_64_intdigest, map(pack, entries), repeat(tree)), 0)
-
-
-def _with_state(record: bytes, state: bytes) -> bytes:
-    return register.decode(record)._replace(state=state).encode() if register.is_register(record) else state

@@ -17,8 +17,8 @@ from ringwise.core.data.collections.building import body_of, empty_trees, placed
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES
-from ringwise.core.data.merging import register, versions
-from ringwise.core.data.record import CHECKSUM
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import CHECKSUM, state_of
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers import messages
@@ -127,7 +127,7 @@ class StagedCopies(NodeProtocol):
 
     def next_body(self, rkey: bytes, record: bytes) -> IndexedCollection | None:
         """One that the record has not seen. A peer whose state is far from the record has probably just placed it."""
-        state = register.decode(record).state
+        state = state_of(record)
         return next((body for body in self._bodies(rkey) if body.rows and not versions.has_seen_all(state, body)), None)
 
     def resolve(self, rkey: bytes, stub: bytes) -> IndexedCollection | None:
@@ -137,7 +137,7 @@ class StagedCopies(NodeProtocol):
 
     def has_result(self, rkey: bytes, stub: bytes) -> bool:
         """Whether the record in memory, ordinary or linearizable, has all of the state that a stub stands for."""
-        return collection_sync.has_all(register.decode(self._store.find(slot_of_row(rkey), rkey) or b"").state, stub)
+        return collection_sync.has_all(state_of(self._store.find(slot_of_row(rkey), rkey) or b""), stub)
 
     def _find(self, message: FindStaged, reply: Reply) -> None:
         slot, rkey, stub = message.slot, message.rkey, message.stub

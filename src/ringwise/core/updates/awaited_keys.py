@@ -19,8 +19,8 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import state_in_register
+from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.record import state_of
 from ringwise.core.data.types import or_stream
 from ringwise.core.data.types.or_map import KINDS
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -107,7 +107,7 @@ class AwaitedKeys(NodeProtocol):
     def is_spoken_for(self, slot: int, rkey: bytes, role: str) -> bool:
         """Whether the key has members here, and all of them are for commands that wait."""
         earlier = sum(line.length for _, line in self._lines_for(rkey) if line.role == role)
-        return bool(earlier) and 0 < self._count(_state_in(self._store.find(slot, rkey) or b""), role) <= earlier
+        return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, rkey) or b""), role) <= earlier
 
     def _lines_for(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
         """Of the nodes that are up."""
@@ -138,7 +138,7 @@ class AwaitedKeys(NodeProtocol):
             self._unsettled[rkey] = None
             self._loader.load(slot, rkey, partial(self._look_at, rkey), lambda _error: None)
             return []
-        state, lines = _state_in(record), self._lines_for(rkey)
+        state, lines = state_of(record), self._lines_for(rkey)
         of_streams = [each for each in lines if each[1].role not in KINDS]
         others = [each for each in lines if each[1].role in KINDS]
         try:
@@ -158,9 +158,9 @@ class AwaitedKeys(NodeProtocol):
 
     def _for_entries(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
         """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
-        state, wall_ms, wanted = _state_in(record), self._now.wall_ms, {line.role for _, line in lines}
+        state, wall_ms, wanted = state_of(record), self._now.wall_ms, {line.role for _, line in lines}
         roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
-        stirs = bool(lines) and (is_register(record) or or_stream.stream_in(state, wall_ms) is None)
+        stirs = bool(lines) and (needs_conversion(record) or or_stream.stream_in(state, wall_ms) is None)
         if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):
             self._unsettled[rkey] = None
         stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if stirs and line.role not in roles]
@@ -173,8 +173,8 @@ class AwaitedKeys(NodeProtocol):
     def _for_members(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
         if not lines:
             return []
-        if not (state := _state_in(record)) or versions.visible_version(state, self._now.wall_ms) is None:
-            return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if is_register(record) else []
+        if not (state := state_of(record)) or versions.visible_version(state, self._now.wall_ms) is None:
+            return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if needs_conversion(record) else []
         self._unsettled[rkey] = None
         roles = {role for role in {line.role for _, line in lines} if self._count(state, role)}
         served = [(line.ticket, node, line) for node, line in lines if line.role in roles]
@@ -196,7 +196,3 @@ class AwaitedKeys(NodeProtocol):
                 if node in doubtful and at_ms <= old_ms:
                     self._forget(node, line)
         return self._review_ms if self.heard else inf
-
-
-def _state_in(record: bytes) -> bytes:
-    return state_in_register(record) if is_register(record) else record

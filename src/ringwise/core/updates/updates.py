@@ -61,7 +61,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.fibers import current
 from ringwise.core.leases.fence import Fence
-from ringwise.core.leases.granter import EVICTED, IN_GROUP, IN_REGISTER, Reservations
+from ringwise.core.leases.granter import EVICTED, IN_GROUP, IS_LINEARIZABLE, Reservations
 from ringwise.core.leases.holder import Prepare, Reserving
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
@@ -78,7 +78,7 @@ from ringwise.core.updates.hold_timers import KEY_IS_BUSY, HoldTimers
 WAITING_MAX = 10_000  # steps on one key or group
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
 _PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
-_NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
+_NO_RECORD = frozenset({None, IS_LINEARIZABLE, IN_GROUP})  # in the place of a checksum
 
 
 class _EmptyStep(WideStep):
@@ -339,7 +339,7 @@ class Updates(NodeProtocol):
             return
         elif checksum == IN_GROUP or IN_GROUP in hold.told or hold.level.synced:
             self._widen(hold, is_read=False)
-        elif hold.must_agree() and IN_REGISTER not in (checksum, *told):
+        elif hold.must_agree() and IS_LINEARIZABLE not in (checksum, *told):
             self._widen(hold, agree and checksum is not None)
         elif agree and checksum not in _NO_RECORD and not hold.is_wide:
             self.apply(hold, b"", local)
@@ -347,7 +347,7 @@ class Updates(NodeProtocol):
             self._widen(hold, agree and checksum is not None)
         elif checksum is None:
             self._loader.load(hold.slot, hold.rkey, partial(self.read, hold), partial(hold.failed, 0))
-        elif checksum == IN_REGISTER or IN_REGISTER in hold.told:
+        elif checksum == IS_LINEARIZABLE or IS_LINEARIZABLE in hold.told:
             self._begin_linearizable(hold)
         elif hold.bucket.evicts and {b"", EVICTED} & {checksum, *told} and self._may_ask_all(hold):
             self._ask_all(hold)  # at once, because a read of fewer would spread an old copy

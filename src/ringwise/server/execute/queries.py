@@ -16,7 +16,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import is_outline
-from ringwise.core.data.merging.register import decode
+from ringwise.core.data.record import state_of
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import MISTAKES, QUERY, failure_of
 from ringwise.core.replication.reads.at_owner import Query
@@ -115,7 +115,7 @@ class _Run(Struct, Sink, eq=False):
 
     def found(self, index: int, record: bytes) -> None:
         asked, wall_ms = self._query, self._query.node.now.wall_ms
-        record = decode(record).state if asked.form == ON_COPIES else record
+        record = state_of(record) if asked.form == ON_COPIES else record
         node, records = asked.node.view(self._bucket), {self._key: record}
         node.fibers.start(
             self._answer,

@@ -21,15 +21,13 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consensus.intents import intent_in
 from ringwise.core.consistency import LOCAL
-from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
-from ringwise.core.data.merging import register, versions
-from ringwise.core.data.merging.conversion import lasting
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, refuses
+from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, needs_conversion, refuses
 from ringwise.core.data.merging.versions import seen_dots
-from ringwise.core.data.record import encoded
+from ringwise.core.data.record import encoded, state_of
 from ringwise.core.local.late_writes import LATE, written_row
 from ringwise.core.local.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.core.operations.decision import is_commit
@@ -190,7 +188,7 @@ class BackupReader:
         self, slot: int, rkey: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
     ) -> bytes:
         topology = self._topology
-        accepted = (has_mark(each) or register.decode(each).accepted != NO_BALLOT for each in copies.values())
+        accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
         is_cached = is_memory_row(rkey) and not any(accepted)
         if is_cached and topology.may_be_alone(slot, self._snapshots.keys() - copies.keys()):
             return b""  # S7: the others may have evicted a later write
@@ -240,16 +238,15 @@ def merge_copies(
     """
     if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))
-    registers = {node: register.decode(record) for node, record in copies.items()}
-    ordinary = [*(each.ordinary for each in registers.values()), *late]
+    ordinary = [*map(conversion.ordinary_state, copies.values()), *late]
     if any(map(has_mark, copies.values())):
-        state = joined([each for each in copies.values() if not (register.is_register(each) or is_set_aside(each))])
+        state = joined([each for each in copies.values() if not (needs_conversion(each) or is_set_aside(each))])
         unmarked = [each for each in ordinary if each and not has_mark(each)]
         return reduce(with_late, sorted(unmarked, key=versions.max_stamp), state)
     owners = replicas.writers if replicas.gives_up else replicas.owners
     voters = [node for node in owners if node in present and node != replicas.filling]
-    votes = [registers[node].accepted if node in registers else NO_BALLOT for node in voters]
-    if (agreed := lasting(registers.values(), votes, len(owners))) is None:
+    votes = [copies.get(node, b"") for node in voters]
+    if (agreed := conversion.lasting(copies.values(), votes, len(owners))) is None:
         return joined(ordinary)
-    state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), agreed.state)
-    return agreed._replace(state=state).encode()
+    state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), state_of(agreed))
+    return conversion.with_state(agreed, state)

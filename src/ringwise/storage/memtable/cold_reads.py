@@ -26,7 +26,11 @@ from math import ceil
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data.collections.head import collection_in, gets_head
-from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
+from ringwise.core.data.collections.indexed_collection import (
+    INDEX_FROM_BYTES,
+    indexed_if_large,
+    may_be_large_collection,
+)
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -36,8 +40,6 @@ from ringwise.core.data.record import (
     HEAD,
     PAGED,
     PLAIN,
-    REGISTER,
-    ROWS,
     UNDECODABLE,
     Indexed,
     is_intact,
@@ -121,7 +123,7 @@ class ColdReads:
                 if self._compared % COMPARED_HEADS and is_intact(record):
                     return record[CHECKSUM]
             if type(record := self._engine.pages.decoded(key, record)) is bytes:
-                record = None if may_be_large_collection(record) else checked(record)
+                record = None if _needs_worker(record) else checked(record)
         return None if record is None or (keep and not self._cache.add_until_trim(slot, rkey, record)) else record
 
     def submit(self) -> None:
@@ -189,9 +191,9 @@ def _read(engine: Engine, keys: Sequence[bytes], bytes_max: int, whole: set[int]
     return records
 
 
-def may_be_large_collection(record: bytes) -> bool:
-    """For a record from the engine. A worker has to decode such a one (V4)."""
-    return len(record) >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER, PAGED)
+def _needs_worker(record: bytes) -> bool:
+    """Returns whether a record from the engine is too large to be decoded on the event loop (V4)."""
+    return may_be_large_collection(record) or (len(record) >= INDEX_FROM_BYTES and record[FORM_AT] == PAGED)
 
 
 def checked(record: bytes | None) -> bytes | None:

@@ -23,7 +23,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.versions import is_dead, max_stamp
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
+from ringwise.core.data.record import CHECKSUM_BYTES, is_simple
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.local import counts
 from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
@@ -99,7 +99,7 @@ class DueRecords:
             remains = None if question.on_dead else known.by_row.get(rkey)
             if (record := remains.record if remains else record) is None:
                 cold.append((slot, rkey))
-            elif record and record[FORM_AT] >= ROWS:  # a collection may take a hundred times as long as a value
+            elif record and not is_simple(record):  # a collection may take a hundred times as long as a value
                 collections.append((slot, rkey, record))
             elif record:
                 verdicts.append(self._judge(question, slot, rkey, record))
@@ -129,7 +129,7 @@ class DueRecords:
         """In a worker. It leaves short values to the event loop, with which it would contend for the interpreter."""
         verdicts, short = [], []
         for (slot, rkey), record in zip(rows, read_each(self._engine, keys, READ_KEYS), strict=True):
-            if record and FORM_AT < len(record) <= SHORT_BYTES and record[FORM_AT] < ROWS:
+            if record and len(record) <= SHORT_BYTES and is_simple(record):
                 short.append((slot, rkey, record))
             else:
                 verdicts.append(self._judge(question, slot, rkey, checked(record)))

@@ -11,9 +11,9 @@ from itertools import accumulate, compress
 from operator import itemgetter
 
 from ringwise.core.data.collections.head import is_head
-from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES
+from ringwise.core.data.collections.indexed_collection import may_be_large_collection
 from ringwise.core.data.plain_records import are_plain
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, ROWS, UNKNOWN, Indexed
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, UNKNOWN, Indexed, is_simple
 from ringwise.core.glob import Matches
 from ringwise.core.local.interface import DigestsCallback
 
@@ -54,11 +54,7 @@ class RecordPage:
         size = len(record)
         if size <= FORM_AT:  # cut short
             return UNKNOWN
-        if record[FORM_AT] < ROWS and size <= self.bytes_max:
+        if is_simple(record) and size <= self.bytes_max:
             return record
-        is_collection = (
-            isinstance(record, Indexed)
-            or is_head(record)
-            or (size >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER))
-        )
+        is_collection = isinstance(record, Indexed) or is_head(record) or may_be_large_collection(record)
         return record[:CHECKSUM_BYTES] if is_collection or size > self.bytes_max else record

@@ -315,6 +315,11 @@ def may_be_large(chunk: Sequence[bytes]) -> bool:
     return longest >= INDEX_FROM_BYTES or _PAGED_FORM in forms or max(map(_find_sorted_role, chunk)) >= 0
 
 
+def may_be_large_collection(stored: bytes) -> bool:
+    """Returns whether the bytes of a record are long enough for a large collection, and have such a form. Nothing is decoded."""
+    return len(stored) >= INDEX_FROM_BYTES_DEFAULT and stored[FORM_AT] in (ROWS, REGISTER)
+
+
 def indexed_if_large(record: bytes) -> bytes:
     """A record from a disk or a peer in the form in which the store keeps it."""
     if isinstance(record, LargeRegister):

@@ -32,6 +32,8 @@ _ENCODED = b"\x92\xc4\x10" + MARK_ACTOR
 _LONG_ARRAY = 0xDC
 _VECTOR_AT = COUNT_AT + 1
 _ACTOR_AT = _VECTOR_AT + 4  # the mark begins with a zero, which is quicker to see
+_FORM = slice(FORM_AT, COUNT_AT)
+_REGISTER = bytes([REGISTER])
 
 
 def is_linearizable(record: bytes) -> bool:
@@ -56,6 +58,14 @@ def is_linearizable(record: bytes) -> bool:
 
 def has_mark(record: bytes) -> bool:
     return is_linearizable(record) and record[FORM_AT] != REGISTER
+
+
+def needs_conversion(record: bytes) -> bool:
+    """Returns whether the key is linearizable, but has no mark yet: its record is a register.
+
+    A node always merges such a record, since the promise in it is another owner's. Only an agreed step may change its state.
+    """
+    return record[_FORM] == _REGISTER  # hot path
 
 
 def is_set_aside(record: bytes) -> bool:

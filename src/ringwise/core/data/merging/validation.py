@@ -11,7 +11,8 @@ from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.ballots import stamp_of
-from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging import conversion, register, versions
+from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import (
     CHECKSUM,
     COUNT_AT,
@@ -32,6 +33,7 @@ from ringwise.core.data.types import counter, hyperloglog, or_list, or_map, or_s
 from ringwise.core.errors import NotANumber, RecordDamaged
 
 _STATES = {bytes([form]) for form in (PLAIN, GENERAL, ROWS, PAGED)}
+_STATES_AND_DELTA = {*_STATES, bytes([DELTA])}
 _WITH_ANY_VALUE = {counter.EXPIRY, or_set.MEMBER}
 _CUT_BYTES = 8
 _FORM_AND_COUNT, _OF_ONE_ACTOR = slice(FORM_AT, STAMP_AT), bytes([PLAIN, 1])
@@ -45,8 +47,8 @@ def check_record(record: bytes) -> int:
         if xxh3_64_digest(record[FORM_AT:]) != record[CHECKSUM]:
             raise RecordDamaged("its checksum does not match")
         return int.from_bytes(record[STAMP_AT:DOT_AT])
-    if not register.is_register(record):
-        _check_state(record, {*_STATES, bytes([DELTA])})
+    if not needs_conversion(record):
+        _check_state(record, _STATES_AND_DELTA)
         return versions.max_stamp(record)
     parts = register.decode(record)
     if len(record) < REGISTER_BASE_AT or parts.encode() != record:
@@ -61,6 +63,18 @@ def check_record(record: bytes) -> int:
 def is_state(record: bytes) -> bool:
     """Whether it is all of an ordinary key, and no change, part or stub."""
     return record[FORM_AT:COUNT_AT] in _STATES
+
+
+def is_state_or_delta(record: bytes) -> bool:
+    """Returns whether the record has versions of its own, which a patch and a stub have not."""
+    return record[FORM_AT:COUNT_AT] in _STATES_AND_DELTA
+
+
+def fits_collection(record: bytes) -> bool:
+    """Returns whether a checked record without members has a form that the head of a large collection can have."""
+    if needs_conversion(record):
+        return not conversion.hides_ordinary_state(record)
+    return records.encode(records.unpack(record)) == record
 
 
 def _check_state(record: bytes, forms: set[bytes]) -> None:

@@ -18,23 +18,21 @@ from functools import partial, reduce
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core import turn_end
-from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
+from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
 from ringwise.core.data.merging.outline import is_outline
-from ringwise.core.data.merging.register import Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
 from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.marking import as_one_register
+from ringwise.core.operations.marking import merge_unconverted
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import Names, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
@@ -96,8 +94,8 @@ class ReadRepair(NodeProtocol):
             batch.sinks[position].found(batch.indexes[position], others[0])
             return
         record = batch.records[position]
-        if is_synced and any(map(is_register, answers := (record, *others))) and not any(map(has_mark, answers)):
-            self._answer_with_register(batch, position, others)
+        if is_synced and any(map(needs_conversion, answers := (record, *others))) and not any(map(has_mark, answers)):
+            self._answer_unconverted(batch, position, others)
             return
         if batch.without_copy and others and not batch.owned:
             agree = len(others) == _copies_read(batch, position) == others.count(others[0])
@@ -114,16 +112,16 @@ class ReadRepair(NodeProtocol):
         else:
             self._answer_with(batch, position, record, others, agree)
 
-    def _answer_with_register(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
+    def _answer_unconverted(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
         """V10: only a step may convert it, so nothing is repaired."""
         sink, index = batch.sinks[position], batch.indexes[position]
         answers = [*others, *[batch.records[position]] * (batch.tally.acknowledged(position) - len(others))]
         try:
-            register = as_one_register(answers, len(batch.sets[position].owners))
+            record = merge_unconverted(answers, len(batch.sets[position].owners))
         except PageUnreadable as fault:
             sink.failed(index, fault.failure)
         else:
-            sink.found(index, register)
+            sink.found(index, record)
 
     def _merge_later(
         self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
@@ -166,10 +164,10 @@ class ReadRepair(NodeProtocol):
         slot, rkey = batch.slots[position], batch.rkeys[position]
         sink, index = batch.sinks[position], batch.indexes[position]
         if batch.level is None:
-            record = _without_failed_state(record, others, len(batch.replicas.owners))
+            record = conversion.without_failed_state(record, others, len(batch.replicas.owners))
         is_synced = batch.level is not None and batch.level.synced
-        # A merge hides the first state of a register, which may still fail.
-        is_marked = is_linearizable(record) or (position in batch.raw and any(map(is_register, others)))
+        # A merge hides a tentative state, which may still fail.
+        is_marked = is_linearizable(record) or (position in batch.raw and any(map(needs_conversion, others)))
         if is_marked and not (batch.level is None or is_synced):  # V10
             sink.found_linearizable(index)
             if position not in batch.raw:
@@ -271,17 +269,6 @@ class ReadRepair(NodeProtocol):
             len(kept) > REMOTE_COLLECTIONS_MAX or sum(each.memory_size for each in kept.values()) > REMOTE_BYTES_MAX
         ):
             del kept[next(iter(kept))]
-
-
-def _without_failed_state(record: bytes, others: list[bytes], owners: int) -> bytes:
-    """R7: a fast state in the place of a lost record counts as a vote. So it is left out if too many owners cannot accept it."""
-    fast, theirs = decode(record), list(map(decode, others))
-    if not is_fast(fast.accepted):
-        return record
-    refusing = [each.ordinary for each in theirs if not versions.covers(fast.base, each.ordinary)]
-    if owners - len(refusing) >= votes_needed(fast.accepted, owners):
-        return record
-    return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
 
 
 def _copies_read(batch: ReadBatch, position: int) -> int:

@@ -22,7 +22,8 @@ from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX, goe
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
+from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.record import CHECKSUM, FORM_AT, ROWS, UNKNOWN, Dot, head_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.counter import is_value
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -215,10 +216,9 @@ class WriteBatches(NodeProtocol):
                 record = collection_sync.ready_to_send(base, record, local_record)
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
-        # An owner merges a register, since it has promises of its own (V10).
-        batch.rows.append(
-            (slot, rkey, UNKNOWN if record and record[FORM_AT] == REGISTER else base, record, sink, index)
-        )
+        if record and record[FORM_AT] > ROWS and needs_conversion(record):  # the form saves most writes a call
+            base = UNKNOWN  # V10: an owner merges it, since it has promises of its own
+        batch.rows.append((slot, rkey, base, record, sink, index))
         return state
 
     def send_again(self, batch: WriteBatch, positions: Sequence[int]) -> None:

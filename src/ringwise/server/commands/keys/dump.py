@@ -12,8 +12,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.collections.large import is_large_collection, is_only_large_collection
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import decode
-from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.record import Sibling, size_of, state_of
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.errors import NotHere
@@ -72,7 +71,7 @@ def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
         record = PlanView.of(call).outcome(read_copies)
     except NotHere:
         return Encoded(ask_owner(PlanView.of(call), key, [b"RW.DUMP", *call.arguments[1:]], ON_COPIES)[1])
-    return dumped(key, decode(record).state, node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
+    return dumped(key, state_of(record), node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
 
 
 @read
