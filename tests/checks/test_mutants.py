@@ -87,7 +87,13 @@ def test_reasons_are_of_functions_that_are_there() -> None:
 
 def test_a_mutant_that_no_test_runs_survives(tmp_path) -> None:
     program = f"import checks.mutants as m, pathlib; m.MEMORY = pathlib.Path({str(tmp_path)!r}); exit(m.main())"
-    options = ["core/leases/fence.py", "--sample", "2", "--histories", "0", "--tests", "tests/core/test_rate_limit.py"]
+    options = [
+        "core/rate_limit.py",
+        "--sample=2",
+        "--histories=0",
+        "--seconds=-1",
+        "--tests=tests/core/test_rate_limit.py",
+    ]
     run = subprocess.run([sys.executable, "-c", program, *options], cwd=ROOT, capture_output=True, text=True)
     assert run.returncode == 1, run.stdout + run.stderr
     assert "| all | 2 | 0 | 0 | 0 | 2 |" in run.stdout
