@@ -29,7 +29,7 @@ from ringwise.runtime import log
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.last_backups import read_last_backups, write_last_backups
 from ringwise.runtime.worker import ThreadWorker, result_of
-from ringwise.server.connection.clients import Job, LastBackups
+from ringwise.server.jobs import Job, LastBackups
 from ringwise.server.node_interface import document_of
 from ringwise.storage.backups.backup import (
     Manifest,
@@ -61,7 +61,7 @@ PAGE_PAUSE_S = 0.004  # while a backup is verified: at most 64,000 records a sec
 
 
 class NodeJobs:
-    """`Jobs` of server/connection/clients.py."""
+    """`Jobs` of server/jobs.py."""
 
     def __init__(
         self,

@@ -11,7 +11,7 @@ import msgspec
 
 from ringwise.core.data.record import UNDECODABLE
 from ringwise.runtime import log
-from ringwise.server.connection.clients import LastBackups
+from ringwise.server.jobs import LastBackups
 from ringwise.storage.disk import sync_path
 
 FILE = "last-backups"

@@ -10,7 +10,7 @@ import resource
 import sys
 from pathlib import Path
 
-from ringwise.server.connection.clients import Usage
+from ringwise.server.monitoring.usage import Usage
 from ringwise.server.scripting.lua.interpreter import SHRINK_EVERY_S, shrink_pool
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")

@@ -40,7 +40,7 @@ from ringwise.server.access.rights import REASONS
 from ringwise.server.commands.admin.members import moves_made
 from ringwise.server.commands.admin.replace import under_replicated
 from ringwise.server.commands.table import TABLE
-from ringwise.server.connection.clients import LastBackups
+from ringwise.server.jobs import LastBackups
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.monitoring.statistics import OTHER
 from ringwise.storage.engines.engines import Engines

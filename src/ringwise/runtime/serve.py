@@ -77,11 +77,12 @@ from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.commands.connection.clients import answer_member
 from ringwise.server.commands.table import forwarded_commands, part_commands
-from ringwise.server.connection.clients import Clients, Usage, first_id_of
+from ringwise.server.connection.clients import Clients, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.sentinel_session import SentinelSession
 from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
+from ringwise.server.monitoring.usage import Usage
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, FlushFailed, StorageError

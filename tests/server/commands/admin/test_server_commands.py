@@ -14,7 +14,8 @@ from tests.server.redis_client import Client
 from ringwise.server.commands.admin.server_info import KEYSPACE_MS
 from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.commands.table import TABLE
-from ringwise.server.connection.clients import Clients, Usage
+from ringwise.server.connection.clients import Clients
+from ringwise.server.monitoring.usage import Usage
 
 
 def parsed(data: bytes) -> Any:

@@ -14,12 +14,12 @@ from ringwise.core.events.setting import normalized
 from ringwise.core.fibers import wait
 from ringwise.server.access.rules import Account
 from ringwise.server.access.users_file import checked_name
-from ringwise.server.connection.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
+from ringwise.server.jobs import Jobs
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 

@@ -29,13 +29,13 @@ from ringwise.server.commands.admin.members import moves_made
 from ringwise.server.commands.admin.replace import under_replicated
 from ringwise.server.commands.connection.connection import REDIS_VERSION
 from ringwise.server.commands.pubsub import count_in_use
-from ringwise.server.connection.clients import LastBackups
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command
 from ringwise.server.execute.parser import ONCE, Options
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
+from ringwise.server.jobs import LastBackups
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
