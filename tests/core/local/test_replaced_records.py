@@ -8,9 +8,10 @@ from tests.core.rebalancing.moves import FORGETFUL, KEY, SLOT
 from tests.core.replacing import LIVE
 from tests.core.transcript import Scene
 
+from ringwise.core.data.ballots import NO_BALLOT, ballot_of
 from ringwise.core.data.keys import HINTS, key_of
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.register import NO_BALLOT, Register, ballot_of
+from ringwise.core.data.merging.register import Register
 
 ROW = LIVE.row_key(KEY)
 MANY = " ".join(f"{number:0200}" for number in range(200))  # so many members that a stub travels in their place

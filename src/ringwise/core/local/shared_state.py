@@ -19,6 +19,7 @@ from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.jobs.registry import Jobs
 from ringwise.core.local.expiry_search import ExpirySearch
 from ringwise.core.local.guarded_keys import GuardedKeys
+from ringwise.core.local.incoming import IncomingRecords
 from ringwise.core.local.interface import Store
 from ringwise.core.local.journal import Journal
 from ringwise.core.local.late_writes import LateWrites
@@ -64,6 +65,7 @@ class SharedState:
         self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
+        self.incoming = IncomingRecords(self.journal, self.late_writes)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.pending_rows = PendingRows(self.store, self.peers.timers, self.config.request_timeout_ms)
         self.locked = LockedGroups(self.long_steps)

@@ -31,6 +31,7 @@ from ringwise.core.data.record import CHECKSUM, is_intact, is_ordinary_state, si
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
 from ringwise.core.jobs.job import Job
+from ringwise.core.local.incoming import successor
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.transfer.catch_up import TRANSFERS_MAX, CatchUp
@@ -154,18 +155,16 @@ class Intake(NodeProtocol):
         if is_head(record) and not local:
             state = decode_head(record, lambda *_: Snapshot())
             self._clock.follow(versions.max_stamp(state), self._now.wall_ms)
-            self._shared.late_writes.keep_replaced(rkey, state)
-            self._journal.store(slot, rkey, b"", state, chunk=encode_chunk([slot], [rkey], [b""], [record]))
+            log_as_head = partial(self._journal.store, chunk=encode_chunk([slot], [rkey], [b""], [record]))
+            self._shared.incoming.store(slot, rkey, b"", state, successor, log_as_head)
         elif is_stub(record) or is_head(record):
             state = wait(partial(self._catch_up.bring, self._peer, slot, rkey))
         elif self._catch_up.is_long_join(rkey, local, record):
             state = wait(partial(self._catch_up.join, slot, rkey, record))
         else:
             self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
-            state = (versions.copy_merge if self.is_new_owner else versions.merge)(local, record)
-            self._shared.late_writes.keep_replaced(rkey, state, local, record)
-            if state != local:
-                self._journal.store(slot, rkey, local[CHECKSUM], state)
+            merge = versions.copy_merge if self.is_new_owner else versions.merge
+            state = self._shared.incoming.store(slot, rkey, local, record, merge)
         if state is not None and state != local:
             self._note_gain(1, size_of(state))
         return state

@@ -34,6 +34,7 @@ from ringwise.core.data.strings import patches
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.eviction import Eviction
+from ringwise.core.local.incoming import successor
 from ringwise.core.local.proposals import has_found
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
@@ -90,6 +91,7 @@ class Replica(NodeProtocol):
         super().__init__(shared)
         self._eviction = eviction
         self._guarded = shared.guarded
+        self._incoming = shared.incoming
         self._reservations, self._reserved = reservations, reservations.names
         self._catch_up = catch_up
         self._hints = hints
@@ -262,7 +264,7 @@ class Replica(NodeProtocol):
         elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))
         elif local and record and local[:8] == chunk.bases[position] and not needs_conversion(record):
-            self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
+            self._incoming.store(slot, rkey, local, record, successor)  # V1: it was made from one that was on the disk
             return True
         elif type(local) is not bytes and self._needs_long_join(rkey, local, record):
             self._write_long(link, message, chunk, position)
@@ -294,7 +296,7 @@ class Replica(NodeProtocol):
     ) -> bool:
         """V3: returns False if this node has missed a change of the string."""
         if (state := patches.applied(local, patch)) is not None:
-            self._journal.store(slot, rkey, local[:8], state)
+            self._incoming.store(slot, rkey, local, state, successor)
         elif not patches.is_in(local, patch):
             return False
         elif stamp := versions.shadowing_stamp(local, patches.head_in(patch)):
@@ -381,20 +383,9 @@ class Replica(NodeProtocol):
             record = collection_excerpts.delta_from_excerpt(local, record)
             if not record:
                 return
-        if (tried := self._tried) is not None:
-            state = tried.merged if tried.has_result(local, record) else versions.merge(local, record)
-        elif type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
-            state = without_waiting(versions.merge, local, record)
-        else:
-            state = versions.merge(local, record)
-        self._shared.late_writes.keep_replaced(rkey, state, local, record)
-        if state != record and is_memory_row(rkey) and _overwrites(record, local):
-            self._dots.retire(local)  # S7: the writer had evicted the key, so its context lacks these versions
-            state = record
-        stamp = versions.shadowing_stamp(state, record) if state != record else 0
-        if state != local:
-            self._journal.store(slot, rkey, local[:8], state)
-        if stamp:
+        merge = self._merged_in_cache if is_memory_row(rkey) else self._merged
+        state = self._incoming.store(slot, rkey, local, record, merge)
+        if state != record and (stamp := versions.shadowing_stamp(state, record)):
             reply.higher.append((position, stamp))
             holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
             is_replaced = is_replaced or has_found(self._shared.proposals, rkey, record, stamp)
@@ -405,6 +396,22 @@ class Replica(NodeProtocol):
             self._fill_gap(link, slot, rkey)
         elif len(state) > BACKLOG_BYTES_MAX and deltas.is_delta(state) and self._topology.stores(self._peers.me, slot):
             self._fill_gap(link, slot, rkey)  # a new owner, whose copy has not come to this key yet
+
+    def _merged(self, local: bytes, record: bytes) -> bytes:
+        """Returns the merge of two records. Raises PageCold if that needs the disk, and no worker has tried it yet."""
+        if (tried := self._tried) is not None:
+            return tried.merged if tried.has_result(local, record) else versions.merge(local, record)
+        if type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
+            return without_waiting(versions.merge, local, record)
+        return versions.merge(local, record)
+
+    def _merged_in_cache(self, local: bytes, record: bytes) -> bytes:
+        """Returns the same for a bucket that evicts, where a later SET also replaces what its writer had evicted (S7)."""
+        state = self._merged(local, record)
+        if state != record and _overwrites(record, local):
+            self._dots.retire(local)
+            return record
+        return state
 
     def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
         """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""

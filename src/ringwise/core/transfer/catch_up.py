@@ -27,6 +27,7 @@ from ringwise.core.data.merging import conversion, long_join, versions
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString, is_paged
+from ringwise.core.local.incoming import successor
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
@@ -330,19 +331,21 @@ class CatchUp(NodeProtocol):
             self.end(question, None)
             return
         try:
-            merged = versions.merge(local, state) if record else state
-            self._shared.late_writes.keep_replaced(rkey, merged, local)
-            if merged != local and (not record or is_paged(local) or is_paged(record)):
-                self._journal.store(slot, rkey, local[:CHECKSUM_BYTES], merged)
-            elif merged != local:
-                base = local[:CHECKSUM_BYTES]
-                # The longer base tells a replay to merge the record with the state that has this checksum.
-                chunk = encode_chunk([slot], [rkey], [base + b"\1"], [record])
-                self._journal.store(slot, rkey, base, merged, chunk=chunk)
+            merge = versions.merge if record else successor
+            is_logged_as_sent = record and not (is_paged(local) or is_paged(record))
+            put = partial(self._log_as_sent, record) if is_logged_as_sent else None
+            merged = self._shared.incoming.store(slot, rkey, local, state, merge, put)
         except PageUnreadable:
             self.end(question, None)
             return
         self.end(question, merged)
+
+    def _log_as_sent(self, sent: bytes, slot: int, rkey: bytes, local: bytes, merged: bytes) -> None:
+        """Stores a merged state, and logs only what the peer has sent."""
+        if merged != local:
+            base = local[:CHECKSUM_BYTES]
+            # The longer base tells a replay to merge the record with the state that has this checksum.
+            self._journal.store(slot, rkey, base, merged, chunk=encode_chunk([slot], [rkey], [base + b"\1"], [sent]))
 
     def end(self, question: MissingChanges, state: bytes | None) -> None:
         """Answers all that wait for these changes."""

@@ -298,15 +298,17 @@ class WriteCoordinator(NodeProtocol):
         if is_excerpt:  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, OFFERED, record, sink, index))
             return
-        try:
-            merged = versions.merge(local_record, record) if local_record else record
-            self._shared.late_writes.keep_replaced(rkey, merged, local_record)
+
+        def add_to_batch(slot: int, rkey: bytes, local: bytes, merged: bytes) -> None:
             if isinstance(merged, IndexedCollection) and names is not None:
                 merged = collection_excerpts.with_confirmation(merged, names)
-            elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local_record[:8]:
+            elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local[:8]:
                 sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
                 return
-            self.batches.add(batch, slot, rkey, local_record, merged, sink, index)
+            self.batches.add(batch, slot, rkey, local, merged, sink, index)
+
+        try:
+            self._shared.incoming.store(slot, rkey, local_record, record, put=add_to_batch)
         except PageUnreadable as fault:
             sink.failed(index, fault.failure)
 

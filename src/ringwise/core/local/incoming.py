@@ -1,0 +1,56 @@
+"""Merges a record into this node's own, whichever way it has come: by a write, a hint, a repair or a chosen step (V1, V10).
+
+    merge ─▶ keep what the result sets aside as a late write ─▶ store
+
+A frame of records that were made from this node's own needs no merge. The store proves that by their checksums, and takes them
+together (`Journal.store_chunk`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.local.journal import Journal
+from ringwise.core.local.late_writes import LateWrites
+
+Merge: TypeAlias = Callable[[bytes, bytes], bytes]  # It gets this node's record, and the incoming one.
+Put: TypeAlias = Callable[
+    [int, bytes, bytes, bytes], object
+]  # It gets slot, row key, this node's record, and the result.
+
+
+def successor(_local: bytes, record: bytes) -> bytes:
+    """Returns the incoming record. This is the merge for one that already has all of this node's record."""
+    return record
+
+
+class IncomingRecords:
+    def __init__(self, journal: Journal, late_writes: LateWrites) -> None:
+        self._journal = journal
+        self._late_writes = late_writes
+
+    def store(
+        self,
+        slot: int,
+        row_key: bytes,
+        local: bytes,
+        record: bytes,
+        merge: Merge = versions.merge,
+        put: Put | None = None,
+    ) -> bytes:
+        """Merges a record into `local`, which is this node's present one. Stores the result, and returns it.
+
+        A caller gives `put` if the result has to go into a batch of writes, or into the log in a shorter form.
+        Raises PageUnreadable before the record of the key has changed.
+        """
+        # hot path
+        state = merge(local, record)
+        self._late_writes.keep_replaced(row_key, state, local, record)
+        if put is not None:
+            put(slot, row_key, local, state)
+        elif state != local:
+            self._journal.store(slot, row_key, local[CHECKSUM], state)
+        return state
