@@ -8,7 +8,7 @@ from tests.core.rebalancing.moves import FORGETFUL, KEY, SLOT
 from tests.core.replacing import LIVE
 from tests.core.transcript import Scene
 
-from ringwise.core.data.ballots import NO_BALLOT, ballot_of
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import HINTS, key_of
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import Register
@@ -134,7 +134,7 @@ def test_a_register_of_an_old_release_keeps_it():
 def test_the_ordinary_state_within_a_register_is_kept(is_fast):
     """c has only promised a ballot, or has accepted a state that need not last."""
     scene = with_late_write()
-    ballot, late = ballot_of(1, scene.node("a").id + b"run1", fast=is_fast), record_at(scene, "c")
+    ballot, late = ballot_at(scene.node("a"), fast=is_fast), record_at(scene, "c")
     register = Register(ballot, ballot, late, late) if is_fast else Register(ballot, NO_BALLOT, late)
     scene.node("c").store.put(SLOT, ROW, None, register.encode())
     assert scene.command("a>", "SADD k next") == ["a< 1"]
