@@ -41,6 +41,5 @@ class FakeNode:
         with connection:
             while data := connection.recv(65536):
                 for request in parser.feed(data):
-                    if request[0] != b"HELLO":
-                        self.requests.append(request)
+                    self.requests.append(request)
                     connection.sendall(b"*0\r\n" if request[0] == b"RW.MEMBERS" else WRITTEN)

@@ -85,7 +85,7 @@ def test_no_key_is_missed_while_nodes_disagree_about_who_is_up():
 
 def test_a_node_finishes_its_scan_when_the_oldest_is_back():
     client = Client(node_of(1, down=[0]))
-    cursor, keys = client("SCAN 0 COUNT 2")
+    cursor, keys = client("SCAN 0 MATCH * COUNT 2")
     client.node.down.clear()
     client.node.linked_since[ALL[0].id] = client.node.now.wall_ms + 1
     assert cursor != b"0" and sorted(keys + client.scan(cursor)) == KEYS

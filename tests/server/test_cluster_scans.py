@@ -9,6 +9,7 @@ from tests.core.growing import settle
 from tests.core.nodes import Cluster
 from tests.core.replacing import FAST, lose
 
+from ringwise.client import commands
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.ring import SLOTS, slot_of
@@ -70,9 +71,9 @@ class Site(Cluster):
         return ports
 
     def scan(self, connection, count=1000):
-        cursor, keys = self.ask(connection, f"SCAN 0 COUNT {count}")
+        cursor, keys = self.ask(connection, f"SCAN 0 MATCH * COUNT {count}")
         while cursor != "0":
-            cursor, more = self.ask(connection, f"SCAN {cursor} COUNT {count}")
+            cursor, more = self.ask(connection, f"SCAN {cursor} MATCH * COUNT {count}")
             keys += more
         return keys
 
@@ -119,6 +120,23 @@ def test_a_stable_cluster_lists_each_key_once_at_its_primary(count):
     ports = site.map_of(count - 1)
     assert site.by_slot(ports) == KEYS
     assert site.added_up(ports) == site.added_up(ports, count=2) == KEYS
+
+
+@pytest.mark.parametrize(("prefix", "level"), [("", None), ("key:", None), ("", "quorum")])
+def test_the_python_client_gets_all_keys_from_each_cluster_port_without_a_greeting(prefix, level):
+    """Any connection of its pool may bring a SCAN as its first command, also in release 0.8.0."""
+    site = Site(3)
+    line = " ".join(parsed(commands.scan(0, prefix, 1000, level).wire)[0])
+    for port in set(site.map_of(0)):
+        cursor, keys = site.ask(site.connection(port), line)
+        assert (cursor, sorted(keys)) == ("0", KEYS)
+
+
+@pytest.mark.parametrize("line", ["SCAN 0", "scan 0 count 1000", "CLIENT SETINFO LIB-NAME redis-py; SCAN 0 COUNT 1000"])
+def test_a_scan_that_cannot_be_the_python_clients_is_divided(line):
+    site = Site(3)
+    pages = [site.ask(site.connection(port), line) for port in set(site.map_of(0))]
+    assert sorted(key for _, keys in pages for key in keys) == KEYS
 
 
 def test_a_bucket_with_slots_of_its_own_is_divided_by_the_slots_of_the_map():

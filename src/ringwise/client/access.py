@@ -47,7 +47,6 @@ class Access:
             self.greeting.append(commands.auth(self.options.get("username", "default"), password))
         if bucket != 0:
             self.greeting.append(commands.select(bucket))
-        self.greeting.append(commands.hello())
         use_tls = self.options.get("ssl", False)
         self.tls = use_tls if isinstance(use_tls, tls.SSLContext) else self._tls_context() if use_tls else None
 

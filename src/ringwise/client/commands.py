@@ -171,11 +171,6 @@ def auth(username: str, password: str) -> Command[None]:
     return request((b"AUTH", username.encode(), password.encode()), None, False, lambda _: None)
 
 
-def hello() -> Command[None]:
-    """Names the connection, so that a scan shows all keys even on a cluster port. Every user may send HELLO."""
-    return request((b"HELLO", b"2", b"SETNAME", b"ringwise-python"), None, False, lambda _: None)
-
-
 def select(bucket: str | int) -> Command[None]:
     """Selects the bucket of a connection."""
     if isinstance(bucket, bool) or not isinstance(bucket, str | int):

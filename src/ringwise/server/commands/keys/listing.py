@@ -14,8 +14,6 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
 from ringwise.wire.replies import Value
 
-PYTHON_CLIENT_NAME = b"ringwise-python"  # Ringwise's own client gives its connections this name, also in an export.
-
 
 @planned
 def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Value:
@@ -35,7 +33,7 @@ def dbsize(call: Call) -> Value:
 def _scanned_slots(call: Call) -> int:
     """Returns the slots that the client may expect from this node. In doubt, these are all: a scan must not miss a key."""
     client, node = call.client, call.node
-    if not client.on_cluster_port or client.name == PYTHON_CLIENT_NAME:  # That client has no cluster mode.
+    if not client.on_cluster_port or _may_be_python_client(call):
         return EVERY_SLOT
     cluster = client.clients.map_of(node)
     # ioredis forgets a node whose connection breaks. So a member that was down since this client connected does not count.
@@ -47,6 +45,14 @@ def _scanned_slots(call: Call) -> int:
     # Without redirects, a client never learns that its map is old. So it gets all slots that were ever named.
     since_ms = 0 if client.clients.next_sample_ms == inf else client.connected_ms
     return cluster.slots_by_primary.get(node.id, 0) | node.named_slots.listed(since_ms)
+
+
+def _may_be_python_client(call: Call) -> bool:
+    """Returns whether this SCAN may come from Ringwise's own client or from an export, which ask only one node.
+
+    Their connections send no greeting, but they always put COUNT first. Other libraries mostly give their name, or MATCH first.
+    """
+    return not call.client.library_name and call.arguments[2:3] == [b"COUNT"]
 
 
 def _lists_keys(call: Call) -> bool:
