@@ -137,9 +137,8 @@ class ClusterStatus:
     critical_racks: list[dict[str, Any]] = field(default_factory=list)  # Each has `datacenter`, `rack` and `slots`.
     good_backup_s_ago: int | None = None  # The last backup with all writes began then. None: no member knows of one.
     complete_backup_s_ago: int | None = None
-    future_backup_s_ahead: int | None = (
-        None  # A member has noted a backup so far in the future, and gives no age for it.
-    )
+    # A member has noted a backup so far in the future, and gives no age for it.
+    future_backup_s_ahead: int | None = None
     notes: list[str] = field(default_factory=list)  # Unlike `attention`, they leave the exit code of `status` alone.
     # These say what follows if the members that are down are lost.
     lacks_voters: bool = False

@@ -68,9 +68,8 @@ __all__ = [
 STRANGER_SHOWN_S = 600  # how long the last stranger that was refused stays a condition
 CALLER_S = 10.0  # for so long after its last Hello, a member that has dialled this empty node is remembered
 CALLERS_MAX = 3
-FIRST_LOOKUPS_S = (
-    12.0  # A start waits so long for the members' names. The C library gives each of two dead resolvers 5 s.
-)
+# A start waits so long for the members' names. The C library gives each of two dead resolvers 5 s.
+FIRST_LOOKUPS_S = 12.0
 NOT_INTRODUCED = "this directory is at a new address, and no seed of --join has a link to the member that runs there"
 
 # What a partition cuts off: all frames of this node, those that it receives, or those that it sends.
