@@ -129,7 +129,7 @@ class Cluster:
         (founder,) = (machine for machine in self.machines if self._info(machine)["node"] == "n1")
         self._lose(founder)
         founder.start(self._command)
-        self._wait_for(founder, "ringwise replace n1")
+        self._wait_for(founder, "the name n1 belongs to another data directory")
         check(not self._info(founder)["epoch"], "it founds no second cluster")
         self._ringwise("replace", "n1")
         self._wait_for_members(founder)

@@ -89,7 +89,7 @@ def test_one_warning_and_one_command_replace_a_machine(monkeypatch):
         isolate(site, node)
     assert "NOQUORUM" in str(site.ask("RW.AT strong GET key-0"))
     assert site.ringwise("pace", "100000").exit_code == 0
-    assert "ringwise recover" in str(site.ringwise("replace", "--machine", "b").exception)
+    assert "ringwise status" in str(site.ringwise("replace", "--machine", "b").exception)
     for node in away:
         rejoin(site, node)
     expect_all_copies(site)

@@ -124,7 +124,7 @@ def test_a_member_is_started_again_or_replaced(three):
     assert "start this one with --name n3" in n3.refusal("--name", "n4")
     shutil.rmtree(n3.data)
     n3.launch()
-    n3.wait_for("if that is lost for good: ringwise replace n3")
+    n3.wait_for("if that is lost for good, 'ringwise status'")
     assert "its log says" in attention(n3, "in no cluster yet")
     assert "ringwise replace n3" in attention(n1, "n3 is back with an empty directory")
     n3.lose()
@@ -176,9 +176,9 @@ def test_two_of_three_are_lost(three):
     n2.lose()
     told = attention(n1, "n2, n3 cannot be replaced")
     for command in (["replace", "n2"], ["remove", "n2"], ["leave", "n2"]):
-        assert "ringwise recover" in ringwise(*command, *at, code=1)
+        assert "ringwise status" in ringwise(*command, *at, code=1)
     n2.launch()
-    n2.wait_for("ringwise recover")
+    n2.wait_for("if they are lost for good, 'ringwise status'")
 
     for answer in ("n\n", "\n", ""):
         asked = CliRunner().invoke(cli, ["recover", *map(str, at)], input=answer)

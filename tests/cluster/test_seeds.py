@@ -67,7 +67,7 @@ def test_a_first_node_with_an_empty_disk_waits_for_its_place(tmp_path, stack, se
     nodes.processes[0].stop()
     shutil.rmtree(tmp_path / "0")
     nodes.start(0)
-    nodes.logs(0, f"ringwise replace {info['node']}")
+    nodes.logs(0, f"the name {info['node']} belongs to another data directory")
     nodes.ask(1, "RW.REPLACE", info["node"])
     nodes.wait_for_links()
     assert nodes.ask(0, "INFO", "ringwise")["cluster_id"] == info["cluster_id"] and nodes.ask(0, "GET", "k") == "v"

@@ -45,11 +45,11 @@ def test_every_change_of_members_leads_to_recovery():
     day.lose(*lost)
     assert day.call(left, "RW.MEMBERS", "STATUS")[2:6] == [b"down", [b"n2", b"n3"], b"needs_recovery", 1]
     for words in (["RW.REPLACE", "n2"], ["RW.MEMBERS", "REMOVE", "n2"], ["RW.MEMBERS", "LEAVE", "n2"]):
-        assert "ringwise recover" in str(day.call(left, *words))
-    assert "ringwise recover" in str(day.call(left, "RW.BUCKET", "CREATE", "carts"))
+        assert "ringwise status" in str(day.call(left, *words))
+    assert "ringwise status" in str(day.call(left, "RW.BUCKET", "CREATE", "carts"))
     lost[0].join("n1")
     day.until(lambda: lost[0].node.paxos.refused)
-    assert "ringwise recover" in lost[0].node.paxos.refused.reason
+    assert "ringwise status" in lost[0].node.paxos.refused.reason
     for names in (["n2"], ["n1", "n2", "n3"]):
         assert isinstance(day.ask(left, partial(left.node.recover, names)), Refused)
     day.recover(left, *lost)

@@ -14,7 +14,9 @@ from enum import IntEnum
 
 UPGRADE = "upgrade the older one as docs/operate/upgrade.md says; its data are well, so do not replace it"
 WHOLE_OR_NOT = "it takes effect as a whole or not at all"
-RECOVER = "start the members that are down; if they are lost for good: ringwise recover"
+# The remedy for a lost member depends on all the others (admin/next_step.py), so a refusal names no command for it.
+ASK_STATUS = "'ringwise status' at a running member says what to do"
+START_MEMBERS = f"start the members that are down; if they are lost for good, {ASK_STATUS}"
 
 
 class Cause(IntEnum):
@@ -123,7 +125,10 @@ class VotersDown(QuorumNotReached):
     """Too few voters could be reached to decide a change of the members or buckets (T3)."""
 
     def _text(self, needed: int, acknowledged: int) -> str:
-        return f"no majority agreed, nothing was changed ({acknowledged} of the voters up, {needed} needed); {RECOVER}"
+        return (
+            f"no majority agreed, nothing was changed ({acknowledged} of the voters up, {needed} needed); "
+            f"{START_MEMBERS}"
+        )
 
 
 def _or_less(needed: int) -> str:

@@ -130,8 +130,8 @@ def test_one_plan_takes_all_slots_off_a_machine(kind):
         (drain_machine, "abcabc", "n6", "start n3, or use 'remove'"),
         (remove_machine, "abcabc", "", "add a machine first"),
         (drain_machine, "abcabc", "n3 n6", "add a machine first"),
-        (replace_machine, "aaacc", "", "ringwise recover"),
-        (remove_machine, "aaacc", "", "ringwise recover"),
+        (replace_machine, "aaacc", "", "no majority of their copies left.*ringwise status"),
+        (remove_machine, "aaacc", "", "no majority of their copies left.*ringwise status"),
         (drain_machine, "ccc", "n1 n2 n3", "add a node first"),
     ],
 )

@@ -257,7 +257,7 @@ def test_the_new_one_has_the_same_slots_and_seat_and_is_filling(count: int, whic
     document = formed_of(count)
     old = document.members[which]
     new = newcomer(old)
-    with pytest.raises(ChangeRefused, match=f"ringwise replace {old.name}") as refusal:
+    with pytest.raises(ChangeRefused, match=f"the name {old.name} .* 'ringwise status'") as refusal:
         join(document, new)
     assert refusal.value.again
     lost = declare_lost(document, old.name)
@@ -297,7 +297,7 @@ def test_a_node_without_a_name_takes_a_lost_members_place() -> None:
     new = msgspec.structs.replace(newcomer(document.members[1]), name="")
     assert names(joined(document, new)) == ["n1", "n2", "n3", "n4"]
     there = msgspec.structs.replace(nameless(2), id=b"newnew")
-    with pytest.raises(ChangeRefused, match="ringwise replace n2"):  # its address tells which member has lost its disk
+    with pytest.raises(ChangeRefused, match="the name n2 belongs"):  # its address tells which member has lost its disk
         join(document, there)
     lost = declare_lost(document, "n2")
     assert lost is not None

@@ -127,7 +127,7 @@ def test_an_empty_node_is_refused_until_its_place_is_free() -> None:
     new = cluster.start_empty(2, dead.member)
     cluster.ask_to_join(new, cluster.nodes[0])
     refused = new.paxos.refused
-    assert refused is not None and refused.again and "ringwise replace n3" in refused.reason
+    assert refused is not None and refused.again and "ringwise status" in refused.reason
     assert isinstance(lose(cluster, cluster.nodes[0], "n3"), LostMember)
     cluster.ask_to_join(new, cluster.nodes[0])
     assert new.id in new.topology.members and dead.id not in new.topology.members

@@ -423,7 +423,7 @@ def test_mistakes_are_refused() -> None:
 def test_the_last_copy_of_a_key_is_not_removed() -> None:
     document = bucket_rules.create(document_of(4, True), "pages", Settings(n=1))
     assert document is not None
-    with pytest.raises(ChangeRefused, match="n1 has the last copy of keys in bucket pages"):
+    with pytest.raises(ChangeRefused, match=r"n1 has the last copy of keys in bucket pages.*ringwise status"):
         slot_moves.remove(document, "n1", document.members[0].id)
 
 

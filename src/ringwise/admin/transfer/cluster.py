@@ -40,7 +40,7 @@ from ringwise.client.errors import (
 )
 from ringwise.client.pipeline import batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
-from ringwise.core.errors import RECOVER
+from ringwise.core.errors import START_MEMBERS
 from ringwise.wire.replies import json_value
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
@@ -49,7 +49,7 @@ RECOUNT_S = 6.0  # until a quota no longer counts a temporary key that is gone
 COPIED_BYTES_PER_S = 50_000  # at least, by a busy node
 READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with these arguments
 ONE_COPY = ("one", "local_one")  # levels
-NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
+NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {START_MEMBERS}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
 NOT_UPGRADED = "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
 
@@ -359,10 +359,10 @@ class BucketClient(Client):
         if not isinstance(error, QuorumNotReached):
             return "see `ringwise status`, then run this command again"
         if self._takes_copies:
-            return f"too few owners of some keys are up: {RECOVER}"
+            return f"too few owners of some keys are up: {START_MEMBERS}"
         if self._level is None or self._level.lower() in ONE_COPY:
             return f"{NEEDS_MAJORITY}; {EXPORT_ONE}"
-        return f"{RECOVER}; {EXPORT_ONE}"
+        return f"{START_MEMBERS}; {EXPORT_ONE}"
 
     def _is_transient(self, outcome: object, waits_for_quorum: bool) -> bool:
         """Whether this is an error that a later attempt may not meet. Raises errors that concern the whole bucket."""

@@ -38,6 +38,7 @@ from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
 from ringwise.core.cluster.voters import choose_voters
 from ringwise.core.data.keys import FLUSHES_MASK
+from ringwise.core.errors import ASK_STATUS
 
 MEMBERS_MAX = 1024  # a document of 1,000 members has about 250 KB: frames and the state file are built for that
 FORMER_MAX = 256  # the document remembers so many former members, in 20 KB
@@ -110,7 +111,7 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
     if old.id in document.lost and old is not present:
         return _replace(document, old, member)
     if old is not present and (document.formed or old.address != member.address):
-        remedy = f"; if that is lost for good: ringwise replace {member.name}" if document.formed else ""
+        remedy = f"; if that is lost for good, {ASK_STATUS}" if document.formed else ""
         raise ChangeRefused(
             f"the name {member.name} belongs to another data directory, at {old.host}:{old.peer_port}{remedy}",
             again=document.formed,

@@ -16,6 +16,7 @@ from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.machines import machine_names, machine_of
 from ringwise.core.cluster.paxos import Change
 from ringwise.core.cluster.slot_moves import declare_all_lost, remove_all, set_weights
+from ringwise.core.errors import ASK_STATUS
 
 IsUp = Callable[[NodeId], bool]
 MachineChange = Callable[[Document, str, IsUp], Change]
@@ -58,7 +59,7 @@ def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
     def change(newest: Document, present: list[Member]) -> Document:
         _check_survivors(newest, name, present)
         _check_machines_left(newest, present)
-        return remove_all(newest, present, f"machine {name}", f"--machine {name}")
+        return remove_all(newest, present, f"machine {name}")
 
     return _for_members(members, change)
 
@@ -89,7 +90,7 @@ def _check_survivors(document: Document, name: str, members: Sequence[Member]) -
     if document.formed and needs_recovery(document, [*document.lost, *(member.id for member in members)]):
         raise ChangeRefused(
             f"without machine {name}, some keys have no majority of their copies left: "
-            "start it again; if it is lost for good: ringwise recover"
+            f"start it again; if it is lost for good, {ASK_STATUS}"
         )
 
 

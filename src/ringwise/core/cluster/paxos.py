@@ -50,7 +50,7 @@ from ringwise.core.cluster.paxos_messages import (
 )
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.errors import RECOVER, OlderMembers
+from ringwise.core.errors import START_MEMBERS, OlderMembers
 from ringwise.core.timers import SOON, Signal
 from ringwise.wire.frame import MALFORMED
 
@@ -514,7 +514,7 @@ class Paxos:
             if isinstance(result, ProposalFailed):
                 document, reason = self.topology.document, result.reason
                 if result.again and document is not None and self.voters_up < document.majority():
-                    reason = f"most voters are down, so no node can join: {RECOVER}"
+                    reason = f"most voters are down, so no node can join: {START_MEMBERS}"
                 self.outbox.append((sender, JoinRefused(reason, result.again)))
             else:
                 self.outbox.append((sender, Learn(self._document)))

@@ -69,6 +69,7 @@ from ringwise.core.cluster.document_changes import (
 from ringwise.core.cluster.machines import Machine, machine_of
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_bucket
 from ringwise.core.cluster.voters import choose_voters
+from ringwise.core.errors import ASK_STATUS
 
 # That a node copies, before they switch together. Each step is a document, which costs all nodes some time.
 SLOTS_AT_ONCE = 8192
@@ -111,11 +112,11 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
     member = _member(document, name)
     if member.id != node:
         raise ChangeRefused(f"another data directory has the name {name} now")
-    return remove_all(document, [member], name, name)
+    return remove_all(document, [member], name)
 
 
-def remove_all(document: Document, removed: Sequence[Member], name: str, argument: str, how: int = REMOVED) -> Document:
-    """Removes these members. A refusal calls them `name`, and `argument` stands for them in a command."""
+def remove_all(document: Document, removed: Sequence[Member], name: str, how: int = REMOVED) -> Document:
+    """Removes these members. A refusal calls them `name`."""
     if not document.formed:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
     if set(document.bootstrapping).difference(each.id for each in removed):
@@ -124,8 +125,7 @@ def remove_all(document: Document, removed: Sequence[Member], name: str, argumen
     _check_copies(document, following.members, document.buckets)
     if names := ", ".join(rules.label for rules in _buckets_without_copy(following)):
         raise ChangeRefused(
-            f"{name} has the last copy of keys in bucket {names}: start it again, or give these keys up: "
-            f"ringwise replace {argument}"
+            f"{name} has the last copy of keys in bucket {names}: start it again; if it is lost for good, {ASK_STATUS}"
         )
     return following
 

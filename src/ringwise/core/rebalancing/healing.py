@@ -101,7 +101,7 @@ def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[N
     else:
         _check_heirs(document, down, agreeing)
         step = Remedy("remove", down, wait_ms, None)
-        following = remove_all(document, down, names_of(down), down[0].name, GIVEN_UP)
+        following = remove_all(document, down, names_of(down), GIVEN_UP)
     check_restoring(document, following or document)
     return step._replace(following=following)
 
