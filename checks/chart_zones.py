@@ -1,9 +1,11 @@
 """The real kube-scheduler places the pods of the Helm chart, while zones fail, lack machines or have tainted ones.
 
-    python -m checks.chart_zones [--only CASE,…] [--chart DIRECTORY] [--logs DIRECTORY]
+    python -m checks.chart_zones [--only CASE,…] [--ways WAY,…] [--chart DIRECTORY] [--logs DIRECTORY]
 
 It needs root, scripts/deploy-tools and the history of this clone. No container runs: machines and volumes are objects of the
 API, and a pod is ready as soon as it has a live machine. Each volume belongs to a zone, as the disks of a cloud do.
+
+Each case runs by `helm upgrade`, and by `helm template`, which renders the chart without the cluster, as for Argo CD.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -30,13 +33,15 @@ VOLUMES_IN_A_ZONE = 9
 UNREACHABLE = [{"key": "node.kubernetes.io/unreachable", "effect": effect} for effect in ("NoSchedule", "NoExecute")]
 CORDONED = [{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]
 DEDICATED = [{"key": "gpu", "effect": "NoSchedule"}]
+WAYS = "upgrade", "template"
 EVEN = {"a": 2, "b": 2, "c": 2}
 
 
 class Region:
     """A namespace with the release `ringwise`, and machines and volumes that only this release uses."""
 
-    def __init__(self, plane: ControlPlane, name: str, directory: Path, chart: Path) -> None:
+    def __init__(self, plane: ControlPlane, name: str, directory: Path, chart: Path, *, by_template: bool) -> None:
+        self.by_template = by_template
         self._plane, self._name, self._directory, self._chart = plane, name, directory, chart
         self._pods = f"/api/v1/namespaces/{name}/pods"
         self._set = f"/apis/apps/v1/namespaces/{name}/statefulsets/ringwise"
@@ -50,17 +55,17 @@ class Region:
         """Adds so many machines to each of the zones, whose names are letters."""
         for zone in zones:
             if zone not in self._machines:
-                self._add_volumes(zone)
+                self._add_volumes(zone, ZONE_LABEL, zone)
             machines = self._machines.setdefault(zone, [])
             for _ in range(count):
                 name = f"{self._name}-{zone}{len(machines)}"
-                labels = {ZONE_LABEL: zone, "kubernetes.io/hostname": name, "region": self._name}
-                status = {"capacity": {"cpu": cores, "memory": f"{2 * cores}Gi", "pods": 100}}
-                self._plane.call(
-                    "POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}, "status": status}
-                )
-                self._set_taints(name, [])  # The API server taints a new machine as not ready.
+                self._add_machine(name, {ZONE_LABEL: zone}, cores)
                 machines.append(name)
+
+    def add_machine_without_zone(self) -> None:
+        name = f"{self._name}-nowhere"
+        self._add_machine(name, {}, cores=4)
+        self._add_volumes("nowhere", "kubernetes.io/hostname", name)
 
     def taint(self, zone: str, taints: list[dict[str, str]]) -> None:
         for name in self._machines[zone]:
@@ -77,8 +82,8 @@ class Region:
         self._dead.remove(zone)
         self.taint(zone, [])
 
-    def apply(self, replicas: int, *, chart: Path | None = None, by_template: bool = False, **zones: object) -> None:
-        """Installs or upgrades the release. With `by_template`, Helm renders it without the cluster, as for Argo CD."""
+    def apply(self, replicas: int, *, chart: Path | None = None, **zones: object) -> None:
+        """Installs or upgrades the release."""
         values = {
             "replicas": replicas,
             "nodeSelector": {"region": self._name},
@@ -88,7 +93,7 @@ class Region:
         file = self._directory / "values.json"
         file.write_text(json.dumps(values))
         chart, options = chart or self._chart, ("--namespace", self._name, "--values", file)
-        if by_template:
+        if self.by_template:
             chart = self._chart_of(self._plane.helm("template", "ringwise", chart, *options))
         self._plane.helm("upgrade", "--install", "ringwise", chart, *options)
 
@@ -167,8 +172,15 @@ class Region:
     def _set_taints(self, machine: str, taints: list[dict[str, str]]) -> None:
         self._plane.call("PATCH", f"/api/v1/nodes/{machine}", {"spec": {"taints": taints}})
 
-    def _add_volumes(self, zone: str) -> None:
-        in_zone = {"matchExpressions": [{"key": ZONE_LABEL, "operator": "In", "values": [zone]}]}
+    def _add_machine(self, name: str, labels: dict[str, str], cores: int) -> None:
+        labels = {**labels, "kubernetes.io/hostname": name, "region": self._name}
+        status = {"capacity": {"cpu": cores, "memory": f"{2 * cores}Gi", "pods": 100}}
+        self._plane.call("POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}, "status": status})
+        self._set_taints(name, [])  # The API server taints a new machine as not ready.
+
+    def _add_volumes(self, zone: str, label: str, value: str) -> None:
+        """Adds volumes for the machines that have this value of the label."""
+        in_zone = {"matchExpressions": [{"key": label, "operator": "In", "values": [value]}]}
         spec = {
             "capacity": {"storage": "20Gi"},
             "accessModes": ["ReadWriteOnce"],
@@ -220,8 +232,9 @@ def outage(region: Region) -> None:
 
 
 def tainted(region: Region) -> None:
-    """A tainted machine in a fourth zone blocks no pod."""
+    """A tainted machine in a fourth zone blocks no pod, and a machine without a zone gets none."""
     region.add_machines("abc")
+    region.add_machine_without_zone()
     region.add_machines("d", 1)
     region.taint("d", DEDICATED)
     region.apply(6)
@@ -251,11 +264,12 @@ def uneven(region: Region) -> None:
 
 
 def late(region: Region) -> None:
-    """While only two zones have machines, a pod waits for the third, also through an upgrade."""
+    """While only two zones have machines, a pod waits for the third, also through an upgrade. A template needs a value."""
+    named = {"separatePods": [0, 1, 2]} if region.by_template else {}
     region.add_machines("ab")
-    region.apply(4)
+    region.apply(4, **named)
     region.expect(pending=1)
-    region.apply(4)
+    region.apply(4, **named)
     region.expect(pending=1)
     region.add_machines("c")
     check(len(region.expect()) == 3, "three zones have pods")
@@ -263,14 +277,15 @@ def late(region: Region) -> None:
 
 def upgrade(region: Region) -> None:
     """The chart of 0.8.0 is upgraded, although its first pods share a zone. A further upgrade restarts nothing."""
+    advised = {"min": 3} if region.by_template else {}  # by the manual of 0.8.0
     region.add_machines("abc")
     region.tie("aabcbc")
-    region.apply(6, chart=region.earlier_chart())
+    region.apply(6, chart=region.earlier_chart(), **advised)
     region.expect(EVEN)
-    region.apply(6)
+    region.apply(6, **advised)
     region.expect(EVEN)
     generation = region.generation()
-    region.apply(6)
+    region.apply(6, **advised)
     check(region.generation() == generation, "the same values give the same StatefulSet")
     _survive_outage(region)
 
@@ -278,7 +293,7 @@ def upgrade(region: Region) -> None:
 def narrow(region: Region) -> None:
     """A release in two zones is upgraded, and its next pod goes to a new zone."""
     region.add_machines("ab")
-    region.apply(4, chart=region.earlier_chart(), min=2)
+    region.apply(4, chart=region.earlier_chart(), min=None if region.by_template else 2)
     region.expect({"a": 2, "b": 2})
     region.apply(4)
     region.expect({"a": 2, "b": 2})
@@ -287,20 +302,7 @@ def narrow(region: Region) -> None:
     region.expect(EVEN)
 
 
-def template(region: Region) -> None:
-    """A release that `helm template` renders is upgraded. With `zones.separatePods`, it comes through an outage."""
-    region.add_machines("abc")
-    region.tie("aabcbc")
-    region.apply(6, chart=region.earlier_chart(), by_template=True, min=3)
-    region.expect(EVEN)
-    region.apply(6, by_template=True, min=3)
-    region.expect(EVEN)
-    region.apply(6, by_template=True, min=3, separatePods=[0, 2, 3])
-    region.expect(EVEN)
-    _survive_outage(region)
-
-
-CASES = {case.__name__: case for case in (outage, tainted, cordoned, uneven, late, upgrade, narrow, template)}
+CASES = {case.__name__: case for case in (outage, tainted, cordoned, uneven, late, upgrade, narrow)}
 
 
 def work(options: argparse.Namespace) -> None:
@@ -308,19 +310,22 @@ def work(options: argparse.Namespace) -> None:
         site = Site(stack, options.logs)
         plane = ControlPlane(site)
         plane.start_scheduler()
-        for name in options.only:
-            CASES[name](Region(plane, name, site.volume(), options.chart))
-            print(f"{name:<9} {CASES[name].__doc__}", flush=True)
+        for name, way in product(options.only, options.ways):
+            CASES[name](Region(plane, f"{name}-{way}", site.volume(), options.chart, by_template=way == "template"))
+            print(f"{name:<9} by {way:<9} {CASES[name].__doc__}", flush=True)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", type=lambda text: text.split(","), default=[*CASES], help=",".join(CASES))
+    parser.add_argument("--ways", type=lambda text: text.split(","), default=WAYS, help=",".join(WAYS))
     parser.add_argument("--chart", type=Path, default=ROOT / CHART)
     parser.add_argument("--logs", type=Path)
     options = parser.parse_args()
     if not {*options.only} <= {*CASES}:
         parser.error("there is no such case")
+    if not {*options.ways} <= {*WAYS}:
+        parser.error("there is no such way")
     return run_to_the_end(lambda: work(options))
 
 

@@ -66,10 +66,13 @@ securityContext:
 {{- end }}
 
 {{/*
-The names of the pods that must be in different zones, as a list in JSON. It is empty if Helm cannot ask the cluster.
+The names of the pods that must be in different zones, as a list in JSON.
 
 The copies of a key go to different racks, however many pods each has. So one pod in each of three zones keeps the quorums.
 A rule that compared all pods would keep those of healthy zones pending while another zone has none.
+
+The scheduler applies the same rule to a new pod and to one whose volume ties it to a zone. So if Helm cannot ask where the pods
+are, no two of them may be named, because they might share a zone. A list of one pod still keeps all off machines without a zone.
 */}}
 {{- define "ringwise.separatePods" -}}
 {{- $name := include "ringwise.name" . }}
@@ -95,7 +98,7 @@ A rule that compared all pods would keep those of healthy zones pending while an
     {{- $pods = append $pods (printf "%s-%d" $name .) }}
   {{- end }}
 {{- end }}
-{{- toJson $pods }}
+{{- toJson ($pods | default (list (printf "%s-0" $name))) }}
 {{- end }}
 
 {{/* The first pod of each zone, and then the pods that no volume ties to a zone yet. It takes the context and the present replicas. */}}

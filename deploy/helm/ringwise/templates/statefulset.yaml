@@ -32,6 +32,7 @@
 {{- if not (regexMatch `^(null|\[("?\d+"?,?)*\])$` (toJson $zones.separatePods)) }}
 {{- fail "zones.separatePods is a list of the numbers of pods, such as [0, 1, 2]" }}
 {{- end }}
+{{- $zonesMin = $zonesMin | default (len ($zones.separatePods | default list)) }}
 {{- if and $zones.enabled (not $zonesMin) }}
 {{- /* A running cluster may have fewer zones, and its next rolling update would leave a pod pending. */}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
@@ -91,9 +92,7 @@ spec:
           labelSelector:
             matchLabels: {{ toJson $term.labelSelector.matchLabels }}
             {{- if $zones.enabled }}
-            {{- with include "ringwise.separatePods" . | fromJsonArray }}
-            matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ toJson . }}}]
-            {{- end }}
+            matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ include "ringwise.separatePods" . }}}]
             {{- end }}
       {{- if $processes }}
       initContainers:
