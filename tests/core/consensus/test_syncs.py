@@ -8,19 +8,19 @@ LOCK = "SET k mine NX EX 60"
 
 
 class Disks(Scene):
-    """Those of the `stalled` nodes do not sync."""
+    """Those of the `slow_disks` nodes do not sync."""
 
     def __init__(self):
         super().__init__(3, FAST)
         self.command("tick", 10)
-        self.syncs, self.stalled = "", ""
+        self.syncs, self.slow_disks = "", ""
         for name in "abc":
             self.node(name).store.sync_mode = "periodic"
             self.node(name).store.sync_soon = lambda name=name: self._sync(name)
 
     def _sync(self, name):
         self.syncs += name
-        if name not in self.stalled:
+        if name not in self.slow_disks:
             self.node(name).store.sync()
 
     def lock_until_the_last_sync(self):
@@ -31,7 +31,7 @@ class Disks(Scene):
         for _ in range(3):
             self.hop()
         assert self.syncs == "ab"
-        self.stalled = "b"
+        self.slow_disks = "b"
         return self.command("tick", 0)
 
 
@@ -58,17 +58,17 @@ def test_it_syncs_before_it_shows_the_lock(scene, is_cold):
         scene.command("unload", "c")
     scene.command("b>", LOCK)
     scene.command("load", "c")
-    scene.stalled = "c"
+    scene.slow_disks = "c"
     assert scene.command("c>", "GET k") == []
     assert scene.command("disk", "c", "ok") == ["c< mine"]
 
 
 def test_only_an_owner_with_a_slow_disk_answers_before_its_promise(scene):
     scene.command("trace", "Granted")
-    scene.stalled = "a"
+    scene.slow_disks = "a"
     assert scene.command("b>", LOCK) == []
     scene.pass_time(FAST.hedge_ms * 0.75)
-    scene.stalled = ""
+    scene.slow_disks = ""
     scene.node("a").store.sync()
     assert scene.command("tick", 0) == ["a>b Granted", "b< OK"]
     assert scene.command("b>", "DEL k") == ["a>b Granted", "a>b Granted", "b< 1"]
