@@ -4,9 +4,19 @@ levels.py chooses sizes with which that holds by itself. This module deals with 
 
     a flush that would land on a large level    A deletion keeps it in level 0.
     a file that overlaps too much one deeper    A deletion from above makes RocksDB rewrite it as smaller files.
-    a level 0 that is too large                 Automatic compactions stay off, because RocksDB would take all of it at once.
+    a level 0 that is too large                 A start shrinks it. If that does not fit either, automatic compactions stay off.
 
-None of these deletions changes a row, because its key does not exist.
+Neither deletion changes a row, because its key does not exist.
+
+RocksDB compacts all of level 0 at once, and rocksdict cannot compact a part. So a start repeats this until the rest fits:
+
+    RocksDB empties the levels 1 and 2 ─▶ it closes ─▶ an edit of the manifest moves the oldest file of level 0 to level 1
+
+On its way into the empty level 2, RocksDB divides that file, and the pieces go on in small compactions. The last file stays in
+level 1, so that the rest of level 0 is compacted only with that file.
+
+Invariant: newer rows stay above older ones, because the oldest file of level 0 is newer than all deeper levels. The edit is one
+rename. So a crash at any point leaves a whole database with the same rows, and the next start goes on from there.
 """
 
 from __future__ import annotations
@@ -16,12 +26,23 @@ from time import perf_counter, sleep
 
 from rocksdict import CompactOptions, Rdict, WriteOptions
 
+from ringwise.storage.disk import sync_path
 from ringwise.storage.engines.levels import LevelSizes
 from ringwise.storage.engines.lsm_iterator import ReadAhead
+from ringwise.storage.integrity.manifest import manifest_in, with_oldest_in_level_1
 from ringwise.storage.volume import free_bytes
 
 ERRORS = "rocksdb.background-errors"
 _WAIT_S_MAX, _WAIT_STEP_S = 20.0, 0.01  # A start waits so long for compactions.
+_EMPTYING_S_MAX = 120.0
+# With so large a base level, RocksDB finds all levels but the last unnecessary, and empties them from level 1 on.
+# Level 0 stays as it is: neither its size, nor the number or the age of its files starts a compaction.
+_EMPTYING = {
+    "max_bytes_for_level_base": str(1 << 50),
+    "level0_file_num_compaction_trigger": str(1 << 30),
+    "ttl": "0",
+    "disable_auto_compactions": "false",
+}
 
 
 class Compactions:
@@ -81,6 +102,35 @@ class Compactions:
         if self._levels().bytes_below(first, last) > self._sizes.compaction_bytes:
             self._delete_absent_key(first)
 
+    def should_shrink_level_0(self) -> bool:
+        """Returns whether the compaction of level 0 is too large for the disk, while the steps that shrink it would fit."""
+        levels, free = self._levels(), free_bytes(self._path)
+        if self._top_bytes() <= min(free, max(free // 2, self._sizes.room_bytes)):
+            return False
+        top = levels.in_level(0)
+        # A file that a snapshot shares stays on the disk when it is rewritten.
+        shared_bytes = sum(table.size_bytes for table in top if Path(table.path).stat().st_nlink > 1)
+        step_bytes = max(table.size_bytes for table in top) + self._upper_bytes()
+        return shared_bytes + max(step_bytes, self._sizes.compaction_bytes) <= free
+
+    def empty_upper_levels(self) -> bool:
+        """Has RocksDB compact the levels 1 and 2 away. Returns whether that has succeeded.
+
+        Close the database at once. RocksDB would go on with the deeper levels, which may be large.
+        """
+        if self._upper_bytes():
+            self._db.set_options(_EMPTYING)
+        deadline_s = perf_counter() + _EMPTYING_S_MAX
+        while self._upper_bytes():
+            if self._number(ERRORS) or perf_counter() > deadline_s:
+                return False
+            sleep(_WAIT_STEP_S)
+        return True
+
+    def _upper_bytes(self) -> int:
+        levels = self._levels()
+        return sum(table.size_bytes for level in (1, 2) for table in levels.in_level(level))
+
     def _delete_absent_key(self, after: bytes) -> bytes | None:
         """Deletes the very next key if that does not exist. Returns the key of this deletion."""
         absent = after + b"\0"
@@ -98,6 +148,20 @@ class Compactions:
 
     def _number(self, name: str) -> int:
         return self._db.property_int_value(name) or 0
+
+
+def lower_oldest_table(path: Path, staging: Path) -> bool:
+    """Moves the oldest file of level 0 into the empty level 1 of a closed database. Returns whether it could. Raises OSError."""
+    manifest = manifest_in(path)
+    edited = with_oldest_in_level_1(manifest.read_bytes())
+    if edited is None:
+        return False
+    draft = staging / manifest.name
+    draft.write_bytes(edited)
+    sync_path(draft)
+    draft.replace(manifest)
+    sync_path(path)
+    return True
 
 
 def unlogged() -> WriteOptions:

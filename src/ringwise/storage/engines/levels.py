@@ -70,6 +70,9 @@ class Levels:
         # The tables of a run do not overlap. Each table of level 0 is a run, and so is each further level.
         self.runs = [*([table] for table in self._top), *self._levels.values()]
 
+    def in_level(self, level: int) -> list[Table]:
+        return self._levels.get(level, []) if level else self._top
+
     def top_compaction(self, base_level: int) -> int:
         """Returns the size in bytes of the input of the next compaction of level 0."""
         return _size_of(self._top) + _size_of(self._levels.get(base_level, ())) if self._top else 0

@@ -60,7 +60,7 @@ from ringwise.core.errors import RecordDamaged
 from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
-from ringwise.storage.engines.compactions import ERRORS, Compactions, unlogged
+from ringwise.storage.engines.compactions import ERRORS, Compactions, lower_oldest_table, unlogged
 from ringwise.storage.engines.levels import COMPACTION_FILES, LevelSizes, level_sizes
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.engines.lsm_snapshot import link_snapshot
@@ -437,12 +437,33 @@ class LsmEngine:
 
     def _start_compactions(self) -> None:
         """Raises EngineDamaged."""
-        with suppress(ReadFailed), self._reading():  # It notes the damage, which a salvage then removes.
-            self._compactions.divide_wide_tables()
         try:
-            self._compact_if_room()
+            has_shrunk = self._shrink_level_0()
+            with suppress(ReadFailed), self._reading():  # It notes the damage, which a salvage then removes.
+                self._compactions.divide_wide_tables()
+            self._compactions.start_if_room()
+            if (
+                has_shrunk
+            ):  # Until the rest of level 0 is compacted, the reserve would be so large that writes are refused.
+                self._compactions.wait()
         except Exception as error:  # rocksdict raises bare Exception
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
+
+    def _shrink_level_0(self) -> bool:
+        """Takes files out of level 0 until its compaction fits on the disk (compactions.py). Returns whether it took any."""
+        has_shrunk = False
+        while self._compactions.should_shrink_level_0():
+            is_ready = self._compactions.empty_upper_levels()
+            try:
+                self.close()
+            except FlushFailed:  # It closes all the same. A later compaction meets the damage again, and reports it.
+                is_ready = False
+            has_moved = is_ready and lower_oldest_table(self._path, self._staging)
+            self._open(read_only=False)
+            if not has_moved:
+                break
+            has_shrunk = True
+        return has_shrunk
 
     def _flush_memtable(self) -> None:
         if self._db.property_int_value("rocksdb.num-entries-active-mem-table"):

@@ -1,16 +1,18 @@
-"""Checks RocksDB's manifest, which lists the SSTables, and takes damaged ones out of it. rocksdict has a call for neither.
+"""Checks RocksDB's manifest, which lists the SSTables, and removes or moves one there. rocksdict has no call for these.
 
 The manifest is a log of *edits*. The formats are those of RocksDB's db/log_format.h and db/version_edit.h:
 
     record    checksum u32 | length u16 | type u8 | a part of an edit      inside a block of 32 KiB
-    edit      tag | its numbers | tag | …                                 each of variable length
+    edit      tag | its numbers and strings | tag | …                     each of variable length
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from io import BytesIO
 from pathlib import Path
 from struct import Struct
+from typing import NamedTuple
 
 from ringwise.storage.errors import EngineDamaged
 
@@ -18,8 +20,19 @@ BLOCK_BYTES = 32 * 1024
 _header = Struct("<IHB")
 _RECYCLED_TYPES = {5, 6, 7, 8, 11, 131}
 _TYPES = {(True, True): 1, (True, False): 2, (False, False): 3, (False, True): 4}  # by (begins, ends) an edit
-_NEXT_FILE_NUMBER, _DELETED_FILE = 3, 6
+_NEXT_FILE_NUMBER, _DELETED_FILE, _NEW_FILE = 3, 6, 103
+_TAGS_OF_A_NUMBER = {2, 3, 4, 9, 10, 200, 203, 300}
+_COMPARATOR, _IGNORABLE_BIT = 1, 1 << 13  # This tag has a string, and so has each tag with this bit.
+_END_OF_FIELDS, _EPOCH = 1, 13  # These are tags of the fields of a new file.
 _CASTAGNOLI, _MASK_DELTA, _U32 = 0x82F63B78, 0xA282EAD8, 0xFFFFFFFF
+
+
+class _Listed(NamedTuple):
+    """An SSTable in the manifest."""
+
+    epoch: int  # In level 0, the file with the higher epoch has the newer rows.
+    number: int
+    description: bytes  # These bytes follow its level and its number in the edit that adds it.
 
 
 def check_manifest(file: Path) -> None:
@@ -40,7 +53,84 @@ def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int)
     numbers = [_NEXT_FILE_NUMBER, next_number]
     for number, level in sorted(levels.items()):
         numbers += [_DELETED_FILE, level, number]
-    edit, begins = b"".join(map(_varint, numbers)), True
+    return _with_edit(manifest, _varints(*numbers))
+
+
+def with_oldest_in_level_1(manifest: bytes) -> bytes | None:
+    """Returns the manifest with one more edit, which moves the oldest SSTable of level 0 into level 1. That level must be empty.
+
+    Returns None if level 0 is empty, or if the manifest has a tag of a later RocksDB.
+    """
+    tables = _level_0(manifest)
+    if not tables:
+        return None
+    oldest = min(tables)
+    removal = _varints(_DELETED_FILE, 0, oldest.number)
+    addition = _varints(_NEW_FILE, 1, oldest.number) + oldest.description
+    return _with_edit(manifest, removal + addition)
+
+
+def manifest_in(directory: Path) -> Path:
+    """Returns the path of the present manifest of a database."""
+    return directory / (directory / "CURRENT").read_text().strip()
+
+
+def _level_0(manifest: bytes) -> list[_Listed] | None:
+    """Returns the SSTables of level 0, or None if a tag is unknown. RocksDB must have written the manifest to its end."""
+    tables: dict[int, _Listed] = {}
+    fields = b"".join(_parts(manifest))
+    stream = BytesIO(fields)
+    while stream.tell() < len(fields):
+        tag = _read_number(stream)
+        if tag == _NEW_FILE:
+            level, number = _read_number(stream), _read_number(stream)
+            start = stream.tell()
+            epoch = _read_description(stream)
+            if level == 0:
+                tables[number] = _Listed(epoch, number, fields[start : stream.tell()])
+        elif tag == _DELETED_FILE:
+            level, number = _read_number(stream), _read_number(stream)
+            if level == 0:
+                del tables[number]
+        elif tag in _TAGS_OF_A_NUMBER:
+            _read_number(stream)
+        elif tag == _COMPARATOR or tag & _IGNORABLE_BIT:
+            _read_string(stream)
+        else:
+            return None
+    return list(tables.values())
+
+
+def _parts(manifest: bytes) -> Iterator[bytes]:
+    """Yields the content of each record."""
+    for start in range(0, len(manifest), BLOCK_BYTES):
+        block = BytesIO(manifest[start : start + BLOCK_BYTES])
+        while len(header := block.read(_header.size)) == _header.size:
+            _, length, _ = _header.unpack(header)
+            yield block.read(length)
+
+
+def _read_description(stream: BytesIO) -> int:
+    """Reads the size, the bounds of the keys and of the sequence numbers, and the fields of a new file. Returns its epoch."""
+    for read in _read_number, _read_string, _read_string, _read_number, _read_number:
+        read(stream)
+    fields = {}
+    while (tag := _read_number(stream)) != _END_OF_FIELDS:
+        fields[tag] = _read_string(stream)
+    return _read_number(BytesIO(fields[_EPOCH]))
+
+
+def _read_number(stream: BytesIO) -> int:
+    (byte,) = stream.read(1)
+    return byte if byte < 0x80 else byte & 0x7F | _read_number(stream) << 7
+
+
+def _read_string(stream: BytesIO) -> bytes:
+    return stream.read(_read_number(stream))
+
+
+def _with_edit(manifest: bytes, edit: bytes) -> bytes:
+    begins = True
     while edit:
         room = BLOCK_BYTES - len(manifest) % BLOCK_BYTES
         if room < _header.size:
@@ -51,6 +141,10 @@ def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int)
         manifest += _header.pack(_checksum(bytes([kind]) + part), len(part), kind) + part
         begins = False
     return manifest
+
+
+def _varints(*numbers: int) -> bytes:
+    return b"".join(map(_varint, numbers))
 
 
 def _varint(number: int) -> bytes:

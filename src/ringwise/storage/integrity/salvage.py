@@ -29,7 +29,7 @@ from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.integrity.damage import damaged_tables, is_corruption
-from ringwise.storage.integrity.manifest import check_manifest, without_tables
+from ringwise.storage.integrity.manifest import check_manifest, manifest_in, without_tables
 
 ALL_SUMMARIES = LostRange(SUMMARY_KEYS + b"\0", b"\xff\0")
 _FILE_BYTES = 64 * 1024 * 1024
@@ -63,7 +63,7 @@ class Salvage:
 
     def install(self) -> None:
         """Puts the copy in the place of the original, which is closed. RocksDB deletes the files that are left over."""
-        for file in (*self._directory.glob("*.sst"), _manifest_in(self._directory)):
+        for file in (*self._directory.glob("*.sst"), manifest_in(self._directory)):
             target = self._path / file.name
             if not (target.exists() and target.samefile(file)):
                 os.link(file, target)
@@ -87,7 +87,7 @@ class Salvage:
     def _link_without(self, tables: frozenset[int]) -> list[tuple[bytes, bytes]]:
         """Returns the ranges of keys that these SSTables span, in ascending order, and without overlaps."""
         manifest = b""
-        while manifest != (latest := (source := _manifest_in(self._path)).read_bytes()):  # a compaction has ended
+        while manifest != (latest := (source := manifest_in(self._path)).read_bytes()):  # a compaction has ended
             manifest = latest
             shutil.rmtree(self._directory, ignore_errors=True)
             self._directory.mkdir()
@@ -185,10 +185,6 @@ class Salvage:
             sync_path(Path(files[-1]))  # `finish` would do that with the interpreter lock
             writer.finish()
         return files
-
-
-def _manifest_in(directory: Path) -> Path:
-    return directory / (directory / "CURRENT").read_text().strip()
 
 
 def _rows(db: Rdict, start: bytes, end: bytes) -> Iterator[Row]:
