@@ -12,7 +12,7 @@ from tests.storage.machine import Machine
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
 from ringwise.sim.engine import ModelEngine
-from ringwise.storage.engines import btree
+from ringwise.storage.engines import btree, levels
 from ringwise.storage.engines.btree import BtreeEngine
 from ringwise.storage.engines.compactions import Compactions
 from ringwise.storage.engines.engines import Engines
@@ -156,6 +156,21 @@ def test_compactions_stay_within_their_room(tmp_path):
         assert engine.reserve_bytes == room_bytes < engine.table_bytes
         assert engine.get_many(list(records)) == list(records.values())
     assert room_bytes / 10 < max(compaction_outputs(tmp_path)) <= room_bytes / 2
+
+
+def test_a_manual_compaction_of_keys_that_are_far_apart_stays_within_its_room(tmp_path, monkeypatch):
+    """RocksDB would take both of their files at once, and with them all that lies between them in the last level."""
+    monkeypatch.setattr(levels, "_FITTED_FILES_OF_A_COMPACTION", 4)  # Fewer files need fewer syncs.
+    room_bytes, records = MEGABYTE, scattered(random.Random(0), 100)
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
+        flush(engine, records, 1)
+        flush(engine, {min(records): b"again"}, 2)
+        engine.reclaim()
+    with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
+        flush(engine, deletions := {min(records): b"", max(records): b""}, 3)
+        engine.reclaim()
+        assert engine.scan(b"", b"\xff", 999) == sorted(row for row in records.items() if row[0] not in deletions)
+    assert 0 < max(compaction_outputs(tmp_path)) <= room_bytes / 2
 
 
 def test_a_start_divides_a_file_that_overlaps_more_than_the_disk_could_rewrite(tmp_path, monkeypatch):

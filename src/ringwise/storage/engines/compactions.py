@@ -4,6 +4,7 @@ levels.py chooses sizes with which that holds by itself. This module deals with 
 
     a flush that would land on a large level    A deletion keeps it in level 0.
     a file that overlaps too much one deeper    A deletion from above makes RocksDB rewrite it as smaller files.
+    small files that are far apart              A manual compaction goes in short ranges of keys.
     a level 0 that is too large                 A start shrinks it. If that does not fit either, automatic compactions stay off.
 
 Neither deletion changes a row, because its key does not exist.
@@ -21,6 +22,7 @@ rename. So a crash at any point leaves a whole database with the same rows, and 
 
 from __future__ import annotations
 
+from itertools import pairwise
 from pathlib import Path
 from time import perf_counter, sleep
 
@@ -80,8 +82,14 @@ class Compactions:
         """Compacts this range of keys down to the last level. Returns whether that has succeeded."""
         errors = self._number(ERRORS)  # `compact_range` reports none.
         self.divide_wide_tables()
-        self._db.compact_range(first, last, self._manual)
-        return self._number(ERRORS) == errors
+        # RocksDB takes the next file of a level into a compaction, however much of the level below lies in the gap before it.
+        # So each call gets a range in which no gap can be large.
+        borders = self._levels().borders(first, last, self._sizes.compaction_bytes // 2)
+        for start, end in pairwise([first, *borders, last]):
+            self._db.compact_range(start, end, self._manual)
+            if self._number(ERRORS) > errors:
+                return False
+        return True
 
     def divide_wide_tables(self) -> None:
         """Rewrites the files whose compaction into the next level could fill the disk.

@@ -99,6 +99,17 @@ class Levels:
         overlaps = (_size_of(self._overlap(level, first, last)) for level in sorted(self._levels))
         return next(filter(None, overlaps), 0)
 
+    def borders(self, first: bytes, last: bytes, part_bytes: int) -> list[bytes]:
+        """Returns ascending keys that divide this range into parts with about `part_bytes` below level 0."""
+        tables = sorted(table for level in self._levels for table in self._overlap(level, first, last))
+        borders, size_bytes = [], 0
+        for table in tables:
+            if size_bytes >= part_bytes and table.first > first:
+                borders.append(table.first)
+                size_bytes = 0
+            size_bytes += table.size_bytes
+        return borders
+
     def _input_bytes(self, table: Table) -> int:
         return table.size_bytes + _size_of(self._overlap(table.level + 1, table.first, table.last))
 
