@@ -53,13 +53,18 @@ _PASSING = frozenset((UnknownOutcome.code, QuorumNotReached.code, Busy.code))
 _ANY_TAG = b"g"  # for the receipts of a grouped bucket
 
 
-def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, ask: Callable[[], None]) -> bool:
-    """Whether a majority may still tell the outcome of a step. Then it calls `ask` after a pause."""
-    topology, peers, timeout_ms = shared.topology, shared.peers, shared.config.request_timeout_ms
+def may_learn_outcome(shared: SharedState, slot: int, level: Level, began_ms: float) -> bool:
+    """Returns whether a majority may still tell the outcome of a step that began at this time."""
+    topology = shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
-    has_time = shared.now.now_ms < began_ms + PATIENCE_TIMEOUTS * timeout_ms
-    if is_worth := has_time and replicas.is_majority([*filter(peers.may_answer, replicas.writers)]):
-        peers.timers.after(PAUSE_TIMEOUTS * timeout_ms, ask)
+    has_time = shared.now.now_ms < began_ms + PATIENCE_TIMEOUTS * shared.config.request_timeout_ms
+    return has_time and replicas.is_majority([*filter(shared.peers.may_answer, replicas.writers)])
+
+
+def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, ask: Callable[[], None]) -> bool:
+    """Calls `ask` after a pause if the outcome of a step may still be learned. Returns whether it will."""
+    if is_worth := may_learn_outcome(shared, slot, level, began_ms):
+        shared.peers.timers.after(PAUSE_TIMEOUTS * shared.config.request_timeout_ms, ask)
     return is_worth
 
 
