@@ -19,6 +19,8 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, is_memory_row, key_of
 from ringwise.core.data.merging.versions import has_seen_all
+from ringwise.core.errors import Failure
+from ringwise.core.jobs.job import Job
 from ringwise.core.local.late_writes import written_row
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import MERGE_LATE, Step
@@ -34,7 +36,7 @@ class _ContextReader(Then):
 
 
 class LateHandover(NodeProtocol):
-    """Hands over the late writes of this node, in the background."""
+    """Hands over the late writes of this node, in the background. Each write is a job."""
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
@@ -46,6 +48,7 @@ class LateHandover(NodeProtocol):
         self._timers.add(self._begin_some, self._late.added)
 
     def _begin_some(self) -> float:
+        """Starts as many handovers as the limits allow. Returns when it has to run next."""
         late = self._late
         if not late.keys or self._shared.keeps_records:
             return inf
@@ -58,53 +61,70 @@ class LateHandover(NodeProtocol):
         under_way = len(late.keys) - len(late.queue) - len(self._failed)
         for _ in range(min(len(late.queue), UNDER_WAY_MAX - under_way)):
             if self._bytes < self._config.hint_bytes_in_flight_max:
-                self._begin(late.queue.popleft())
+                self._shared.jobs.start(partial(self._hand_over, late.queue.popleft()))
         return SOON if late.queue else self._retry_ms
 
-    def _begin(self, key: bytes, is_loaded: bool = False) -> None:
-        slot, row, rkey = slot_of(key), HINTS.row_key(key), written_row(key)
-        state, bucket = self._store.find(slot, row), self._bucket_of(rkey)
-        if state is None and not is_loaded:
-            if not self._store.load(slot, row, partial(self._begin, key, True)):
-                self._failed.append(key)
-        elif state is None:
-            self._failed.append(key)
-            self._conditions.set(
-                "hints_unreadable",
-                "this node cannot read a write that it keeps for others, so no deleted keys are removed from the disks",
-            )
-        elif state and rkey[:BUCKET_BYTES] in self._store.held:  # S13: an undo needs it.
-            self._failed.append(key)
-        elif bucket is None or not state:
-            self._late.delete(key)
-        elif is_delta(state) and not is_memory_row(rkey):  # no step has seen it
-            self._bytes += records.size_of(state)
-            self._merge(key, state, b"")
-        else:
-            self._bytes += records.size_of(state)
-            sink = _ContextReader(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))
-            self._linearizable.read(key_of(rkey), sink, 0, bucket, ordered=False)
-
-    def _bucket_of(self, rkey: bytes) -> Bucket | None:
-        """None if it was flushed (T5)."""
-        is_live = rkey[:BUCKET_BYTES] in self._live
-        return self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")) if is_live else None
-
-    def _merge(self, key: bytes, state: bytes, agreed: bytes) -> None:
-        rkey, end = written_row(key), partial(self._end, key, state)
-        # S7: an empty key of a cache may have become linearizable after a later write was evicted. So this one is evicted, too.
-        if has_seen_all(agreed, state) or (not agreed and is_memory_row(rkey)):
-            end(is_done=True)
-        elif (bucket := self._bucket_of(rkey)) is None:
-            end(is_done=False)
-        else:
-            step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))
-            sink = Then(lambda _: end(is_done=True), lambda _: end(is_done=False))
-            self._linearizable.update(key_of(rkey), step, sink, 0, bucket)
-
-    def _end(self, key: bytes, state: bytes, *, is_done: bool) -> None:
-        self._bytes -= records.size_of(state)
+    def _hand_over(self, key: bytes, job: Job) -> None:
+        """Deletes a late write once its key has it. Otherwise the write waits for another try."""
+        state = self._load(job, key)
+        is_done = state is not None and self._deliver(job, written_row(key), state)
         if is_done and not (self._store.failed or self._shared.keeps_records):
             self._late.delete(key)
         else:
             self._failed.append(key)
+
+    def _load(self, job: Job, key: bytes) -> bytes | None:
+        """Returns the state of a late write, or None if it cannot be read at present."""
+        slot, row_key = slot_of(key), HINTS.row_key(key)
+        if (state := self._store.find(slot, row_key)) is not None:
+            return state
+        loaded = job.expect(self._peers.me)
+        if not self._store.load(slot, row_key, partial(loaded.take, True)):
+            return None
+        job.wait_until(lambda: loaded.reply, inf)
+        if (state := self._store.find(slot, row_key)) is None:
+            self._conditions.set(
+                "hints_unreadable",
+                "this node cannot read a write that it keeps for others, so no deleted keys are removed from the disks",
+            )
+        return state
+
+    def _deliver(self, job: Job, row_key: bytes, state: bytes) -> bool:
+        """Brings a state to its key. Returns whether its row is no longer needed."""
+        if not state:
+            return True
+        if row_key[:BUCKET_BYTES] in self._store.held:  # S13: an undo needs it.
+            return False
+        if (bucket := self._bucket_of(row_key)) is None:
+            return True
+        size = records.size_of(state)
+        self._bytes += size
+        try:
+            return not self._key_lacks(job, bucket, row_key, state) or self._merge(job, row_key, state)
+        except Failure:
+            return False
+        finally:
+            self._bytes -= size
+
+    def _key_lacks(self, job: Job, bucket: Bucket, row_key: bytes, state: bytes) -> bool:
+        """Returns whether the state still has to be merged into its key. Raises the Failure of the read."""
+        if is_delta(state) and not is_memory_row(row_key):  # No step has seen it.
+            return True
+        read = self._linearizable.read
+        agreed = job.wait(lambda then: read(key_of(row_key), _ContextReader(then, then), 0, bucket, ordered=False))
+        # S7: an empty key of a cache may have become linearizable after a later write was evicted. So this one is evicted, too.
+        is_evicted = not agreed and is_memory_row(row_key)
+        return not (has_seen_all(agreed, state) or is_evicted)
+
+    def _merge(self, job: Job, row_key: bytes, state: bytes) -> bool:
+        """Has the owners agree on the merge. Returns False if the bucket was flushed, and raises the Failure of the step."""
+        if (bucket := self._bucket_of(row_key)) is None:
+            return False
+        step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))
+        job.wait(lambda then: self._linearizable.update(key_of(row_key), step, Then(then, then), 0, bucket))
+        return True
+
+    def _bucket_of(self, row_key: bytes) -> Bucket | None:
+        """Returns the bucket of a row, or None if it was flushed (T5)."""
+        is_live = row_key[:BUCKET_BYTES] in self._live
+        return self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) if is_live else None
