@@ -9,11 +9,12 @@ remember only the groups in which a step was cut short. A new owner gets these b
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice, takewhile
 from math import inf
+from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.acceptor import StepAcceptor
@@ -21,10 +22,10 @@ from ringwise.core.consensus.step_pause import StepPause
 from ringwise.core.consensus.vote_table import SETTLED, GroupVotes, lane_of
 from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.jobs.job import Job, never
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
+from ringwise.core.peers.messages import NodeId, Settled, SettledStep, StepVote
 from ringwise.core.timers import SOON
 
 CHECKED_MAX = 400  # groups at once: about a millisecond
@@ -35,24 +36,23 @@ LOOK_SHARE = 0.1  # between two looks at the groups
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 
 
-@dataclass(eq=False)
-class _Notice(Request):
-    """Tells one owner of settled steps."""
+class _Notice(NamedTuple):
+    """Tells the other owners of a group that its last step is settled."""
 
-    settling: Settling
-    steps: list[SettledStep] = field(default_factory=list)
-    then: list[Callable[[], None]] = field(default_factory=list)  # when it has acknowledged them
-    id: int = 0
-    started_ms: float = 0.0
+    group: GroupVotes
+    step: SettledStep
+    epoch: int  # The owners are those of this epoch.
+    untold: set[NodeId]  # These have not acknowledged it yet.
 
-    def answer(self, link: Link, message: Answer) -> None:
-        self.settling.answered(link.peer, self.id)
-        for then in self.then if isinstance(message, StepVote) and not message.refused else ():
-            then()
+
+_Notices: TypeAlias = defaultdict[NodeId, list[_Notice]]  # by owner
 
 
 class Settling(NodeProtocol):
-    """`finish` runs an empty step on the group of a key."""
+    """Finishes and forgets the steps of idle groups. Its jobs send only ballots, so they hold no record (V8).
+
+    `finish` runs an empty step on the group of a key.
+    """
 
     def __init__(
         self,
@@ -64,7 +64,6 @@ class Settling(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self._acceptor, self._reservations, self._pause, self._finish = acceptor, reservations, pause, finish
-        self.answered = self._peers.answered
         # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
         self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
         self._timer = self._timers.add(self._go_on, acceptor.got_groups)
@@ -122,8 +121,9 @@ class Settling(NodeProtocol):
         return CHECKED_MAX in (len(lanes), len(joint))
 
     def _check_some(self) -> bool:
-        """Returns whether there may be more."""
-        acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
+        """Forgets some groups, finishes their steps, or tells their owners. Returns whether there may be more."""
+        acceptor, blocked = self._acceptor, 0
+        notices: _Notices = defaultdict(list)
         idle_ms, over_ms = self._now.now_ms - self._timeout_ms, self._now.now_ms - self._timeout_ms * FORGET_SHARE
         count, checked_ms = min(CHECKED_MAX, len(acceptor.to_check)), next(iter(acceptor.checks.values()), inf)
         for _ in range(count):
@@ -148,8 +148,8 @@ class Settling(NodeProtocol):
                 blocked += 1
                 if blocked >= BLOCKED_MAX:
                     break
-        for owner, notice in notices.items():
-            self._send(owner, notice, hands_over=False)
+        for owner, own in notices.items():
+            self._shared.jobs.start(partial(self._tell, owner, own), holds_records=never)
         return count == CHECKED_MAX and blocked < BLOCKED_MAX
 
     def _run_empty_step(self, name: bytes, group: GroupVotes) -> None:
@@ -157,32 +157,34 @@ class Settling(NodeProtocol):
         if bucket is not None and self._peers.me in self._topology.serving[group.slot]:
             self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
 
-    def _tell_all(self, name: bytes, group: GroupVotes, notices: dict[NodeId, _Notice]) -> bool:
-        """Returns whether all owners are up."""
+    def _tell_all(self, name: bytes, group: GroupVotes, notices: _Notices) -> bool:
+        """Adds a notice for each other owner of the group. Returns False if one of them is down, and then adds none."""
         self._acceptor.shrink(group)
         replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
         untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
         if not all(map(self._peers.is_up, untold)):
             return False
-        step, epoch = SettledStep(name, group.slot, group.scope, group.settled), self._topology.epoch
-
-        def told(owner: NodeId) -> None:
-            untold.discard(owner)
-            is_same = group.settled == step.ballot and group.scope == step.scope
-            if not untold and is_same and self._topology.changed[group.slot] <= epoch:
-                group.is_known = True
-                self._timer.wake()
-
+        notice = _Notice(group, _settled_step(group), self._topology.epoch, untold)
         for owner in sorted(untold):
-            notice = notices.get(owner) or notices.setdefault(owner, _Notice(self))
-            notice.steps.append(step)
-            notice.then.append(partial(told, owner))
+            notices[owner].append(notice)
         group.is_known = not untold
         return True
 
-    def _send(self, owner: NodeId, notice: _Notice, hands_over: bool) -> None:
-        notice.id, notice.started_ms = self._peers.next_id(), self._now.now_ms
-        self._peers.ask(owner, notice, encode(Settled(notice.id, notice.steps, hands_over)))
+    def _tell(self, owner: NodeId, notices: list[_Notice], job: Job) -> None:
+        """Sends an owner its notices. A group may be forgotten when the last of its owners has acknowledged."""
+        if not self._send(job, owner, [each.step for each in notices], hands_over=False):
+            return
+        for group, step, epoch, untold in notices:
+            untold.discard(owner)
+            if not untold and step == _settled_step(group) and self._topology.changed[group.slot] <= epoch:
+                group.is_known = True
+                self._timer.wake()
+
+    def _send(self, job: Job, owner: NodeId, steps: list[SettledStep], *, hands_over: bool) -> bool:
+        """Tells an owner of settled steps. Returns whether it has logged them."""
+        question = job.ask(owner, Settled(self._peers.next_id(), steps, hands_over), StepVote)
+        job.wait_until(lambda: not question.is_open, inf)
+        return question.reply is not None and not question.reply.refused
 
     # -- moves
 
@@ -211,8 +213,9 @@ class Settling(NodeProtocol):
                 if fills[each.slot] and not (each.scope == LOCAL and peer in topology.distant)
             }
             self._handovers[peer] = topology.changed_max, ballots
-        self._hand_over(peer, self._handovers[peer][1])
-        return bool(self._handovers[peer][1])
+        _, untold = self._handovers[peer]
+        self._shared.jobs.start(partial(self._hand_over, peer, untold), holds_records=never)
+        return bool(untold)
 
     def _can_end(self, group: GroupVotes) -> bool:
         """Whether the owners that are not lost are a majority, which an open step needs to end. If not, a new owner has to copy
@@ -221,19 +224,26 @@ class Settling(NodeProtocol):
         replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
         return replicas.is_majority([each for each in replicas.writers if each not in topology.former])
 
-    def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes]) -> None:
-        notice = _Notice(self)
+    def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes], job: Job) -> None:
+        """Tells a new owner of the settled steps in these lanes, and removes each lane that it has acknowledged."""
+        while (steps := self._next_to_hand_over(ballots)) and self._send(job, peer, steps, hands_over=True):
+            count = len(ballots)
+            for step in steps:
+                ballots.pop(lane_of(step.name, step.scope), None)
+            if len(ballots) == count:  # An earlier job has sent the same steps, and goes on with the others.
+                return
+
+    def _next_to_hand_over(self, ballots: dict[bytes, bytes]) -> list[SettledStep]:
+        """Returns the steps of the first lanes that have settled their ballots. Removes the lanes that are forgotten."""
+        steps = []
         for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):
             group = self._acceptor.groups.get(lane)
             if group is None:
                 del ballots[lane]
             elif group.settled >= ballot:
-                notice.steps.append(SettledStep(group.name, group.slot, group.scope, group.settled))
+                steps.append(_settled_step(group))
+        return steps
 
-        def handed_over() -> None:
-            if sum(ballots.pop(lane_of(step.name, step.scope), None) is not None for step in notice.steps):
-                self._hand_over(peer, ballots)
 
-        if notice.steps:
-            notice.then.append(handed_over)
-            self._send(peer, notice, hands_over=True)
+def _settled_step(group: GroupVotes) -> SettledStep:
+    return SettledStep(group.name, group.slot, group.scope, group.settled)
