@@ -17,7 +17,7 @@ from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
 from ringwise.core.errors import UnknownOutcome
-from ringwise.core.fibers import Cancelled
+from ringwise.core.fibers import Cancelled, wait
 from ringwise.core.leases.exclusion import Exclusions
 from ringwise.core.transactions import orders
 from ringwise.core.transactions.coordinator import Attempt
@@ -95,14 +95,21 @@ class Copies(Grouped):
 
     def begin_copy(self, line, node=None):
         """The copy stops behind its first part. Returns a function that lets it end, and returns its reply."""
-        held, build = [], copying._Copy._build
+        held, begun, build = [], set(), copying._Copy._build_part
+
+        def build_first(copy):
+            if copy in begun:
+                wait(held.append)
+            begun.add(copy)
+            return build(copy)
+
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(copying._Copy, "_build", lambda *each: held.append(each) if each[0]._sent else build(*each))
+            patch.setattr(copying._Copy, "_build_part", build_first)
             client = self.client(node).start(says(self.line(line)))
             self.until(lambda: held)
 
         def finish():
-            build(*held.pop())
+            held.pop()()
             return self.finish([client])[-1].reply
 
         return finish

@@ -16,7 +16,6 @@ from math import inf
 from typing import Any, TypeAlias, TypeVar
 
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.errors import Failure
 from ringwise.core.fibers import Cancelled, Fibers, Future
 from ringwise.core.jobs.question import Asker, PeerQuestion, Question
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
@@ -79,7 +78,7 @@ class Job:
         self.wait_until(never, self._now.now_ms + delay_ms)
 
     def wait(self, request: Callable[[Callable[..., None]], object]) -> Any:
-        """Makes a request that always calls its callback, and returns what the callback gets. A Failure is raised."""
+        """Makes a request that always calls its callback, and returns what the callback gets. An exception is raised."""
         outcomes: list[object] = []
 
         def then(outcome: object = None) -> None:
@@ -88,7 +87,7 @@ class Job:
 
         request(then)
         self.wait_until(lambda: outcomes, inf)
-        if isinstance(outcomes[0], Failure):
+        if isinstance(outcomes[0], BaseException):
             raise outcomes.pop(0)  # type: ignore[misc]  # In a variable, it would form a circle with its traceback.
         return outcomes[0]
 

@@ -8,10 +8,9 @@ So a copy is as fast as its slowest owner. An owner that fails drops out, and ca
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import count
 from math import inf
 from typing import NamedTuple, TypeAlias
 
@@ -21,13 +20,14 @@ from ringwise.core.data.collections.building import Content, Part, build
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, WritesStopped
-from ringwise.core.fibers import Work
+from ringwise.core.fibers import Future, Semaphore, Work
+from ringwise.core.jobs.job import Job, never
+from ringwise.core.jobs.question import Question
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers import messages
-from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import Answer, FindStaged, NodeId, StagedReply, StagePart, encode
+from ringwise.core.peers.messages import FindStaged, NodeId, StagedReply, StagePart
 from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, StagedCopies
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait
@@ -53,52 +53,31 @@ class _Attempt(NamedTuple):
     ended_ms: float
 
 
-@dataclass(eq=False)
-class _Round:
-    """One message to some owners. It has no deadline that could make them count as late (R6)."""
-
-    copying: Copying
-    message: StagePart | FindStaged
-    awaited: list[NodeId]
-    answers: Answers
-    then: Callable[[Answers], None]
-    end_ms: float
-    sent_ms: float = -inf
-
-    def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, StagedReply):
-            self.copying.note(self, link.peer, message.refused)
-
-
 class Copying(NodeProtocol):
-    """The large copies that this node makes."""
+    """The large copies that this node makes.
+
+    Its jobs do not hold up quiescence (V8). A body has versions of a new actor, and only a step makes a record of it.
+    """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
         super().__init__(shared)
         self.local = local
-        self._rounds: list[_Round] = []
-        self._queued: deque[Work] = deque()
-        self._building = 0
+        self._owners = _Owners(shared, local)
+        self._building = Semaphore(BUILT_AT_ONCE, partial(self._timers.after, 0))
         self._attempts: dict[int, _Attempt] = {}  # by the identity of their command
-        self._timer = self._timers.add(self._check_rounds)
+        self._timer = self._timers.add(self._forget_attempts)
 
     def stage(
         self, bucket: Bucket, key: bytes, content: Content, level: Level, then: Callable[[Outcome], None]
     ) -> None:
         """Calls `then` when enough owners of the key have the body."""
 
-        def end(outcome: Outcome) -> None:
-            self._building -= 1
-            self._timer.wake()
+        def copy(job: Job) -> None:
+            with self._building:
+                outcome = _Copy(self._shared, job, bucket, key, content).stage(self._owners, level)
             then(outcome)
 
-        self._queued.append(lambda: _Copy(self._shared, self, bucket, key, content, level, end).begin())
-        self._begin_queued()
-
-    def _begin_queued(self) -> None:
-        while self._queued and self._building < BUILT_AT_ONCE:
-            self._building += 1
-            self._queued.popleft()()
+        self._shared.jobs.start(copy, holds_records=never)
 
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
@@ -112,6 +91,7 @@ class Copying(NodeProtocol):
             def staged(outcome: Outcome) -> None:
                 number = last.number + 1 if last else 1
                 self._attempts[id(command)] = _Attempt(command, sources, outcome, number, self._now.now_ms)
+                self._timer.wake()
                 end_busy()
                 then()
 
@@ -120,122 +100,111 @@ class Copying(NodeProtocol):
 
         return Unstaged(stage, is_first=last is None)
 
-    def ask_if_lost(self, slot: int, rkey: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
-        """`then` gets True if all owners have said that they have neither the state of a stub nor its body."""
+    def _forget_attempts(self) -> float:
+        """Forgets the attempts whose bodies the owners have given up."""
+        kept_ms = KEPT_TIMEOUTS * self._timeout_ms
+        since_ms = self._now.now_ms - kept_ms
+        self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
+        return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
+
+    def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
+        """Calls `then` with True if all owners have said that they have neither the state of a stub nor its body."""
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
-        question = FindStaged(self._peers.next_id(), topology.epoch, slot, rkey, stub)
-        self.ask(owners, question, 0.5, lambda answers: then({*answers.values()} == {messages.LACKING}))
+        question = FindStaged(self._peers.next_id(), topology.epoch, slot, row_key, stub)
+        self._owners.ask(owners, question, 0.5, lambda answers: then({*answers.values()} == {messages.LACKING}))
+
+
+class _Owners(NodeProtocol):
+    """Asks the owners of a target, this node among them. A slow answer does not make an owner count as late (R6)."""
+
+    def __init__(self, shared: SharedState, local: StagedCopies) -> None:
+        super().__init__(shared)
+        self._local = local
 
     def ask(
         self,
-        owners: Iterable[NodeId],
+        owners: Sequence[NodeId],
         message: StagePart | FindStaged,
         timeouts: float,
         then: Callable[[Answers], None],
     ) -> None:
-        round_ = _Round(self, message, list(owners), {}, then, self._now.now_ms + timeouts * self._timeout_ms)
-        self._rounds.append(round_)
-        self._timer.wake()
-        self._send(round_)
+        """Calls `then` with the answer of each owner. One that is gone, or silent for so many `timeouts`, counts as NOT_READY."""
+        end_ms = self._now.now_ms + timeouts * self._timeout_ms
+        self._shared.jobs.start(lambda job: then(self._answers(job, owners, message, end_ms)), holds_records=never)
 
-    def _send(self, round_: _Round) -> None:
-        round_.sent_ms, frame = self._now.now_ms, encode(round_.message)
-        for owner in round_.awaited.copy():
-            if owner == self._peers.me:
-                self.local.answer(round_.message, partial(self.note, round_, owner))
-            elif (link := self._peers.links.get(owner)) is not None and link.ready():
-                self._peers.ask_in_background(link, round_.message.id, round_, frame)
+    def _answers(self, job: Job, owners: Sequence[NodeId], message: StagePart | FindStaged, end_ms: float) -> Answers:
+        me = self._peers.me
+        sent = job.ask_each([each for each in owners if each != me], message, StagedReply, background=True)
+        questions: list[Question[StagedReply]] = [*sent]
+        if me in owners:
+            questions.append(own := job.expect(me))
+            self._local.answer(message, lambda refused: own.take(StagedReply(message.id, refused)))
 
-    def note(self, round_: _Round, owner: NodeId, refused: int) -> None:
-        if owner in round_.awaited:
-            round_.awaited.remove(owner)
-            round_.answers[owner] = refused
-            self._peers.end_in_background(owner, round_.message.id)
-            if not round_.awaited:
-                self._rounds.remove(round_)
-                round_.then(round_.answers)
+        def is_awaited(question: Question[StagedReply]) -> bool:
+            return question.reply is None and self._peers.may_answer(question.peer)
 
-    def _check_rounds(self) -> float:
-        """Repeats what got no answer, and gives up owners."""
-        now_ms, peers = self._now.now_ms, self._peers
-        for round_ in self._rounds.copy():
-            for owner in round_.awaited.copy():
-                is_gone = owner != peers.me and (owner in peers.dead or owner not in peers.links)
-                if is_gone or now_ms >= round_.end_ms:
-                    self.note(round_, owner, messages.NOT_READY)
-            if now_ms >= round_.sent_ms + self._timeout_ms:
-                self._send(round_)
-        if self._queued:
-            self._begin_queued()
-        if self._attempts:
-            since_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms
-            self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
-        kept_ms = [each.ended_ms + KEPT_TIMEOUTS * self._timeout_ms for each in self._attempts.values()]
-        return min([inf, *kept_ms, *(min(each.end_ms, each.sent_ms + self._timeout_ms) for each in self._rounds)])
+        def is_over() -> bool:
+            return self._now.now_ms >= end_ms or not any(map(is_awaited, questions))
+
+        while not job.wait_until(is_over, min(end_ms, self._now.now_ms + self._timeout_ms)):
+            for question in filter(is_awaited, sent):
+                question.send()
+        return {each.peer: messages.NOT_READY if each.reply is None else each.reply.refused for each in questions}
 
 
 class _Copy(NodeProtocol):
-    def __init__(
-        self,
-        shared: SharedState,
-        copying: Copying,
-        bucket: Bucket,
-        key: bytes,
-        content: Content,
-        level: Level,
-        then: Callable[[Outcome], None],
-    ) -> None:
+    """Builds one body, on the fiber of a job."""
+
+    def __init__(self, shared: SharedState, job: Job, bucket: Bucket, key: bytes, content: Content) -> None:
         super().__init__(shared)
-        self._copying, self._then, self._role = copying, then, content.role
-        self._slot, self._rkey, self._actor = bucket.slot_of(key), bucket.row_key(key), self._dots.single_use_actor()
-        self._replicas = replicas = self._topology.in_scope(self._topology.owner_set[self._slot], level.write_scope)
-        self._need = replicas.needed(level.w)
-        self._owners = [each for each in replicas.writers if self._peers.is_up(each) and each not in replicas.distant]
+        self._job, self._role = job, content.role
+        self._slot, self._row_key = bucket.slot_of(key), bucket.row_key(key)
+        self._actor = self._dots.single_use_actor()
         self._parts = build(content, self._actor, self._clock.issue(), self._config.collection_limit(in_pages=True))
-        self._next: Part | Staged | Failure | None = None  # None while a worker builds it
-        self._sent, self._is_sending = 0, False
 
-    def begin(self) -> None:
-        if self._replicas.votes(self._owners) < self._need:
-            self._then(None)
-        else:
-            self._build(None)
+    def stage(self, owners: _Owners, level: Level) -> Outcome:
+        """Sends the owners one part after another, and returns when enough of them have all parts, or too few are left."""
+        replicas = self._topology.in_scope(self._topology.owner_set[self._slot], level.write_scope)
+        need = replicas.needed(level.w)
+        left = [each for each in replicas.writers if self._peers.is_up(each) and each not in replicas.distant]
+        if replicas.votes(left) < need:
+            return None
+        numbers = count()
+        part: Part | Staged | Failure = self._build_part()
+        while isinstance(part, Part):
+            head = self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
+            message, answered = StagePart(*head, self._actor, self._role, next(numbers), part), Future()
+            owners.ask(left, message, SILENT_TIMEOUTS, answered.set)
+            part = self._build_part() if part.totals is None else Staged(self._actor, part.totals.count)
+            refusals: Answers = answered.get()
+            left = [each for each in left if not refusals[each]]
+            if (votes := replicas.votes(left)) < need:
+                return QuorumNotReached(need, votes)
+        return part
 
-    def _build(self, staged: Tree | None) -> None:
-        self._store.compute(partial(self._parts.send, staged), self._built)
+    def _build_part(self) -> Part | Failure:
+        """Has a worker build the next part. On the way, a sort may need some of its runs on the disk."""
+        try:
+            built = self._compute(None)
+            while isinstance(built, Tree):
+                built = self._compute(self._spill(built))
+        except PageUnreadable as fault:
+            return fault.failure
+        except Failure as failure:
+            return failure
+        except Exception as mistake:
+            return failure_of(mistake, self._conditions)
+        return built
 
-    def _built(self, result: Part | Tree | BaseException) -> None:
-        if isinstance(result, Tree):
-            self._store.stage(self._slot, self._rkey, [result], self._spilled)
-            return
-        if isinstance(result, PageUnreadable):
-            result = result.failure
-        self._next = result if isinstance(result, (Part, Failure)) else failure_of(result, self._conditions)
-        self._go_on()
+    def _compute(self, spilled: Tree | None) -> Part | Tree:
+        built: Part | Tree = self._job.wait(partial(self._store.compute, partial(self._parts.send, spilled)))
+        return built
 
-    def _spilled(self, trees: list[Tree] | BaseException) -> None:
-        if isinstance(trees, BaseException):
-            self._built(WritesStopped(self._store.failure or f"the copy cannot be stored: {trees}"))
-        else:
-            self._build(trees[0])
-
-    def _answered(self, answers: Answers) -> None:
-        self._owners, self._is_sending = [each for each in self._owners if not answers[each]], False
-        self._go_on()
-
-    def _go_on(self) -> None:
-        if (part := self._next) is None or self._is_sending:
-            return
-        if (votes := self._replicas.votes(self._owners)) < self._need:
-            self._then(QuorumNotReached(self._need, votes))
-        elif isinstance(part, Part):
-            head = self._peers.next_id(), self._topology.epoch, self._slot, self._rkey
-            message = StagePart(*head, self._actor, self._role, self._sent, part)
-            self._next = None if part.totals is None else Staged(self._actor, part.totals.count)
-            self._sent, self._is_sending = self._sent + 1, True
-            if part.totals is None:
-                self._build(None)
-            self._copying.ask(self._owners, message, SILENT_TIMEOUTS, self._answered)
-        else:
-            self._then(part)
+    def _spill(self, run: Tree) -> Tree:
+        """Returns an equal tree whose pages are on the disk. Raises WritesStopped."""
+        try:
+            trees: list[Tree] = self._job.wait(partial(self._store.stage, self._slot, self._row_key, [run]))
+        except Exception as error:
+            raise WritesStopped(self._store.failure or f"the copy cannot be stored: {error}") from error
+        return trees[0]
