@@ -22,6 +22,7 @@ from typing import Any, get_args
 import hiredis
 import msgspec
 import zstandard
+from harness.registers import logged_change
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
@@ -58,8 +59,9 @@ from ringwise.core.data.collections.head import Generation, encode_head
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
-from ringwise.core.data.merging import register, register_changes, versions
+from ringwise.core.data.merging import conversion, register, versions
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.merging.outline import encode_outline, whole_size_of
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.rdb.primitives import RdbError
@@ -176,7 +178,7 @@ STATES = [
     records.encode(_state("\0h", entry_of(b"field", b"value"))),
     records.encode(_state("\0z", entry_of(b"ann", score_bytes(1.5)))),
 ]
-RECORDS = [*STATES, register.encode(BALLOT, BALLOT, STATES[0], b"")]
+RECORDS = [*STATES, register.Register(BALLOT, BALLOT, STATES[0]).encode()]
 CHUNKS = [encode_chunk([7], [RKEY], [b""], [each]) for each in RECORDS]
 
 
@@ -223,7 +225,7 @@ def _repair_checksum(data: bytes) -> bytes:
 
 
 def _repair_record(data: bytes) -> bytes:
-    if register.is_register(data):
+    if needs_conversion(data):
         content = register.decode(data)
         return content._replace(state=_repair_checksum(content.state)).encode()
     if data[8:9] == bytes([records.ROWS]):
@@ -756,15 +758,15 @@ def collection_stub() -> Decoder:
     return Decoder([collection_sync.stub(_collection())], decode, IN_MESSAGE)
 
 
-@covers("core/data/merging/register_changes.py")
+@covers("core/data/merging/register.py")
 def register_change() -> Decoder:
     state = _collection()
-    before, after = (register.encode(BALLOT, BALLOT, each, b"") for each in (state, versions.merge(state, DELTA)))
+    before, after = (register.Register(BALLOT, BALLOT, each).encode() for each in (state, versions.merge(state, DELTA)))
 
     def decode(data: bytes) -> bytes:
-        return records.encoded(_present(register_changes.changed(before, data)))
+        return records.encoded(_present(conversion.after_logged_change(before, data)))
 
-    sample = _present(register_changes.change(before, after))
+    sample = logged_change(before, after)
     at = len(sample) - len(DELTA)
     return Decoder([sample], decode, (*IN_MESSAGE, Dropped), True, lambda data: data[:at] + _repair_checksum(data[at:]))
 

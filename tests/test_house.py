@@ -246,6 +246,18 @@ def test_commands_know_no_form_of_a_record(room):
     assert not files_with(r"\b(FORM_AT|IndexedCollection|LargeRegister|as_indexed|collection_in)\b", room)
 
 
+def test_one_gate_stands_before_the_registers():
+    """Other code asks `needs_conversion`, takes `state_of`, or calls conversion.py. All of these take and return records."""
+    importers = {
+        name for name in files_with(r"\bregister\b") if "ringwise.core.data.merging.register" in imports(SOURCE / name)
+    }
+    assert importers == {"core/data/merging/conversion.py", "core/data/merging/versions.py"}
+    assert files_with(r"\bREGISTER_[A-Z]") == {"core/data/record.py", "core/data/merging/register.py"}
+    outside = {name for name in files_with("(?i)register") if not name.startswith(("core/data/", "sim/"))}
+    for name in sorted(outside):  # The simulator has a model with this name.
+        assert not identifiers(SOURCE / name) & {"REGISTER", "Register", "LargeRegister"}, name
+
+
 def test_only_collections_and_storage_know_the_bytes_of_pages():
     files = files_with(r"\b(encode_page|decode_page|as_lists|from_lists)\b")
     assert files and all(name.startswith(("core/data/collections/", "storage/")) for name in files), files

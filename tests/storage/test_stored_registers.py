@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from harness.registers import logged_change
 from tests.core.changes import AddMembers, RemoveMembers
 from tests.storage.fakes import row
 from tests.storage.machine import Machine
 
 from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
-from ringwise.core.data.merging import register_changes
+from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register
-from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_in_register
+from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_of
 from ringwise.core.peers.chunks import encode_chunk, encode_rows
 
 LIMIT = 1 << 25
@@ -45,8 +46,8 @@ def test_a_start_restores_a_linearizable_collection_from_engine_and_log() -> Non
         assert isinstance(state, IndexedCollection)
         state = RemoveMembers((b"member-%d" % number,)).apply(dots, state, number, 0)
         after = Register(BALLOTS[number], BALLOTS[number - 1], state).encode()
-        change = register_changes.change(before, after)
-        assert change is not None and len(change) < 300
+        change = logged_change(before, after)
+        assert len(change) < 300
         machine.store.put(SLOT, RKEY, before[:8], after)
         machine.store.append([encode_chunk([SLOT], [RKEY], [before[:8]], [change])])
         machine.open()
@@ -55,7 +56,7 @@ def test_a_start_restores_a_linearizable_collection_from_engine_and_log() -> Non
         machine.worker.drain()
         record = machine.find(1)
         assert record is not None and encoded(record) == encoded(after)
-        assert state_in_register(encoded(record)) == encoded(state)
+        assert state_of(encoded(record)) == encoded(state)
         before = after
 
 
@@ -65,8 +66,7 @@ def test_a_node_starts_although_a_purge_was_faster_than_the_log() -> None:
     state = AddMembers(tuple(b"member-%d" % each for each in range(300)), LIMIT).apply(dots, b"", 1, 0)
     before = Register(BALLOTS[1], BALLOTS[0], state).encode()
     after = Register(BALLOTS[2], BALLOTS[1], RemoveMembers((b"member-2",)).apply(dots, state, 2, 0)).encode()
-    change = register_changes.change(before, after)
-    assert change is not None
+    change = logged_change(before, after)
     machine.store.append([encode_chunk([SLOT], [RKEY], [before[:8]], [change])])
     machine.open()
     assert not machine.find(1)
@@ -86,7 +86,6 @@ def test_a_change_of_another_state_is_noticed(record: bytes) -> None:
     other = AddMembers((b"other",), LIMIT).apply(dots, record.collection, 1 << 62, 0)
     between = Register(BALLOTS[1], BALLOTS[0], other).encode()
     after = Register(BALLOTS[2], BALLOTS[1], AddMembers((b"last",), LIMIT).apply(dots, other, 1 << 62, 0)).encode()
-    change = register_changes.change(between, after)
-    assert change is not None
-    assert register_changes.changed(between, change) == after
-    assert register_changes.changed(record, change) is None
+    change = logged_change(between, after)
+    assert conversion.after_logged_change(between, change) == after
+    assert conversion.after_logged_change(record, change) is None

@@ -83,10 +83,10 @@ OTHERS_AT = 38
 ROWS_BODY_AT = FORM_AT + 1 + CHECKSUM_BYTES
 PAGED_HEAD_AT = FORM_AT + 1 + 4  # behind its length
 
-# Offsets in the record of a linearizable key.
-PROMISED_AT = ROWS_BODY_AT
-ACCEPTED_AT = PROMISED_AT + BALLOT_BYTES
-REGISTER_BASE_AT = ACCEPTED_AT + BALLOT_BYTES + 4  # behind its length
+# Offsets in a register.
+REGISTER_BALLOTS_AT = ROWS_BODY_AT
+REGISTER_BASE_AT = REGISTER_BALLOTS_AT + 2 * BALLOT_BYTES + 4  # behind its length
+_BASE_LENGTH = slice(REGISTER_BASE_AT - 4, REGISTER_BASE_AT)
 
 # What the code that reads a record raises if the checksum is right, and the content is not.
 UNDECODABLE = (*MALFORMED, RecordDamaged, IndexError, struct_error)
@@ -191,7 +191,7 @@ class Indexed(bytes):
 
 
 class LargeRegister(Indexed):
-    """The record of a linearizable key whose state is a large collection. As bytes, it ends before the state."""
+    """A register whose state is a large collection. As bytes, it ends before the state."""
 
     collection: Indexed
 
@@ -209,6 +209,11 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
     record.encoded_size = len(head) + collection.encoded_size
     record.memory_size = len(head) + collection.memory_size
     return record
+
+
+def with_indexed_state(register: bytes, state: Indexed) -> bytes:
+    """Returns a register whose state is in this indexed form. One with a base stays as it is."""
+    return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
 
 alarms: collections.Counter[str] = collections.Counter()
@@ -377,9 +382,10 @@ def is_intact(record: bytes) -> bool:
     if len(record) <= FORM_AT:
         return False
     if record[FORM_AT] == REGISTER:
-        state = state_in_register(record)
+        state = state_of(record)
         base = record[REGISTER_BASE_AT : len(record) - len(state)]
-        digest = xxh3_64_digest(record[:FORM_AT] + register_head(record) + base[:FORM_AT] + state[:FORM_AT])
+        ballots = record[REGISTER_BALLOTS_AT:REGISTER_BASE_AT]
+        digest = xxh3_64_digest(record[:FORM_AT] + ballots + base[:FORM_AT] + state[:FORM_AT])
         return digest == record[COUNT_AT:ROWS_BODY_AT] and is_intact(base) and is_intact(state)
     if record[FORM_AT] in (ROWS, HEAD):
         return xxh3_64_digest(record[:FORM_AT] + record[ROWS_BODY_AT:]) == record[COUNT_AT:ROWS_BODY_AT]
@@ -415,7 +421,7 @@ def decode(record: bytes) -> Record:
     if not is_intact(record):
         raise RecordDamaged("its checksum does not match")
     if record[FORM_AT] == REGISTER:
-        return decode(state_in_register(record))
+        return decode(state_of(record))
     if record[FORM_AT] == PAGED:
         head, value = split_paged(record)
         return with_value(_decode_head(head), bytes(value))
@@ -479,7 +485,7 @@ def unpack(record: bytes) -> Record:
     if form == EXCERPT:
         return unpack_excerpt(record).state
     if form == REGISTER:
-        return unpack(state_in_register(record))
+        return unpack(state_of(record))
     if form == PAGED:
         head, value = split_paged(record)
         return with_value(unpack(head), bytes(value))
@@ -518,20 +524,12 @@ def _decode_head(head: bytes) -> Record:
 
 
 def state_of(record: bytes) -> bytes:
-    """Returns the state of a key. That is the record itself, unless it is a register."""
-    return state_in_register(record) if len(record) > FORM_AT and record[FORM_AT] == REGISTER else record
-
-
-def register_head(record: bytes) -> bytes:
-    """The ballots of a linearizable key, and the length of its base."""
-    return record[PROMISED_AT:REGISTER_BASE_AT]
-
-
-def state_in_register(record: bytes) -> bytes:
-    """The state of a linearizable key, as an ordinary record."""
+    """Returns the state of a key, as an ordinary record. That is the record itself, unless it is a register."""
+    if len(record) <= FORM_AT or record[FORM_AT] != REGISTER:
+        return record
     if isinstance(record, LargeRegister):
         return record.collection
-    return record[REGISTER_BASE_AT + int.from_bytes(record[REGISTER_BASE_AT - 4 : REGISTER_BASE_AT], "big") :]
+    return record[REGISTER_BASE_AT + int.from_bytes(record[_BASE_LENGTH], "big") :]
 
 
 def _plain_body(state: Record) -> bytes | None:

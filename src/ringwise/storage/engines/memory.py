@@ -27,7 +27,6 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
-from ringwise.core.data.merging.register_changes import is_change
 from ringwise.core.data.record import Indexed, encoded, memory_size_of
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.storage.engine import Worker
@@ -186,7 +185,7 @@ class MemoryEngine:
         columns = decode_chunk(chunk)
         bases, records = list(columns.bases), list(columns.records)
         for at, (slot, rkey, record) in enumerate(zip(columns.slots, columns.rkeys, columns.records, strict=True)):
-            if record and rkey[:BUCKET_BYTES] in self.unlogged and not (is_linearizable(record) or is_change(record)):
+            if record and rkey[:BUCKET_BYTES] in self.unlogged and not is_linearizable(record):
                 present = self._peek(slot, rkey) or b""  # the log may lack the state that a change was made from
                 bases[at], records[at] = b"", encoded(present) if has_mark(present) else b""
         return encode_chunk(columns.slots, columns.rkeys, bases, records)

@@ -16,8 +16,8 @@ from ringwise.core.data.collections.head import decode_head, has_pages, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
+from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.register_changes import changed, is_change, is_included
 from ringwise.core.data.merging.versions import max_stamp, merge
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
@@ -98,7 +98,7 @@ class Replay:
     def _merge(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> None:
         present = self._tables[slot].get(rkey)
         is_delta = len(base) > CHECKSUM_BYTES
-        if present is None and (is_delta or is_change(record)):
+        if present is None and (is_delta or conversion.is_logged_change(record)):
             present = self._read_now(slot, rkey)
             if present is None:
                 return
@@ -110,10 +110,10 @@ class Replay:
             return
         if is_first_form(record):
             record = from_first_form(record, has_base=present[:CHECKSUM_BYTES] == base[:CHECKSUM_BYTES])
-        if is_change(record):
-            state = changed(present, record)
+        if conversion.is_logged_change(record):
+            state = conversion.after_logged_change(present, record)
             if state is None:  # a flush or a purge was faster than the log
-                assert is_included(record, present), "the log lacks a change of a linearizable key"
+                assert conversion.is_past_change(present, record), "the log lacks a change of a linearizable key"
                 return
         elif (
             is_memory_row(rkey)

@@ -117,12 +117,12 @@ def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | N
 def is_head(stored: bytes) -> bool:
     """HOT"""
     form = stored[FORM_AT] if len(stored) > FORM_AT else 0
-    return form == HEAD or (form == REGISTER and is_head(records.state_in_register(stored)))
+    return form == HEAD or (form == REGISTER and is_head(records.state_of(stored)))
 
 
 def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]], Snapshot]) -> bytes:
     """The record as the store keeps it, for a head whose checksum is right. HOT"""
-    inner = stored if stored[FORM_AT] == HEAD else records.state_in_register(stored)
+    inner = stored if stored[FORM_AT] == HEAD else records.state_of(stored)
     head = _decode(memoryview(inner)[ROWS_BODY_AT:])
     role, trees = head.content_type, head.trees
     snapshot = Snapshot() if head.generation is None else snapshot_of(head.generation, [each[0] for each in trees])

@@ -45,7 +45,6 @@ from ringwise.core.data.record import (
     FORM_AT,
     PAGED,
     REGISTER,
-    REGISTER_BASE_AT,
     ROW_TYPES,
     ROWS,
     ROWS_BODY_AT,
@@ -326,11 +325,8 @@ def indexed_if_large(record: bytes) -> bytes:
         return record
     form = record[FORM_AT] if len(record) > FORM_AT else None
     if form == REGISTER:
-        state = records.state_in_register(record)
-        collection = indexed_if_large(state)
-        head = record[: len(record) - len(state)]
-        has_base = len(head) > REGISTER_BASE_AT
-        return records.with_collection(head, collection) if isinstance(collection, Indexed) and not has_base else record
+        state = indexed_if_large(records.state_of(record))
+        return records.with_indexed_state(record, state) if isinstance(state, Indexed) else record
     if form != ROWS:
         return as_large(record) or record
     indexed = _index_bytes(record) if type(record) is bytes and is_worth_an_index(record) else None

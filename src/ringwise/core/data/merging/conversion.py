@@ -5,8 +5,8 @@ agreed step converts it (core/operations/marking.py). No node can do that alone,
 different states.
 
 Invariants
-* The functions here take and return records, and accept those of ordinary keys, too. So no code outside of core/data sees the
-  ballots of a register, or its layout (register.py). tests/test_house.py checks that.
+* The functions here take and return records. So no code outside of core/data sees the ballots of a register, or its layout
+  (register.py). tests/test_house.py checks that. An ordinary record counts as a register that nobody has asked yet.
 * Code that only reads, merges or stores a record needs none of them: `versions` and `record.state_of` look into a register.
 """
 
@@ -18,14 +18,26 @@ from functools import reduce
 from ringwise.core.data.ballots import NO_BALLOT, stamp_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_set_aside, needs_conversion
-from ringwise.core.data.merging.register import Register, decode, is_fast, votes_needed
+from ringwise.core.data.merging.register import (
+    Register,
+    decode,
+    decode_change,
+    digest_of,
+    is_change,
+    is_fast,
+    votes_needed,
+)
+from ringwise.core.data.record import state_of
+from ringwise.core.data.strings import patches
+from ringwise.core.errors import RecordDamaged
 
 # -- one record
 
 
 def ordinary_state(record: bytes) -> bytes:
     """Returns the record from before the key became linearizable, or b"" if an accepted state has replaced it for good."""
-    return decode(record).ordinary
+    register = decode(record)
+    return register.state if register.accepted == NO_BALLOT else register.base
 
 
 def without_promise(record: bytes) -> bytes:
@@ -67,12 +79,45 @@ def without_dead_state(record: bytes, stamp: int) -> bytes | None:
     return b"" if register.accepted == NO_BALLOT else Register(register.promised, NO_BALLOT, b"").encode()
 
 
+def checked_parts(record: bytes) -> tuple[int, list[bytes]]:
+    """Returns the greatest stamp of the ballots, and the ordinary records inside. Raises RecordDamaged."""
+    register = decode(record)
+    if register.encode() != record:
+        raise RecordDamaged("its checksum does not match")
+    stamp = max(stamp_of(register.promised), stamp_of(register.accepted))
+    return stamp, [state for state in (register.state, register.base) if state]
+
+
+# -- the log of release 0.4.0
+
+
+def is_logged_change(row: bytes) -> bool:
+    """Returns whether a row of the log is the change of a record that needs conversion. Today's nodes log none."""
+    return is_change(row)
+
+
+def after_logged_change(record: bytes, row: bytes) -> bytes | None:
+    """Returns the record after such a change, or None if the change was made from another record."""
+    change, state = decode_change(row), state_of(record)
+    if patches.is_patch(change.delta):
+        state = patches.applied(state, change.delta) or state
+    else:
+        state = versions.merge(state, change.delta)
+    after = Register(change.promised, change.accepted, state).encode()
+    return after if digest_of(after) == change.digest else None
+
+
+def is_past_change(record: bytes, row: bytes) -> bool:
+    """Returns whether the record is gone, or at least as new as the result of such a change."""
+    return not record or decode(record).accepted >= decode_change(row).accepted
+
+
 # -- a merge and its inputs
 
 
 def is_refused(theirs: bytes, merged: bytes) -> bool:
     """Returns whether a merge has refused the later state of another owner. Then only a step can make the owners equal."""
-    return needs_conversion(theirs) and not has_mark(merged) and decode(merged).accepted < decode(theirs).accepted
+    return not has_mark(merged) and decode(merged).accepted < decode(theirs).accepted
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
@@ -84,7 +129,7 @@ def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
     for each in inputs:
         if needs_conversion(merged) or needs_conversion(each) or is_set_aside(each):
             state = ordinary_state(each)
-            if state and not versions.has_seen_all(kept, state):
+            if not versions.has_seen_all(kept, state):
                 yield state
 
 
@@ -97,7 +142,7 @@ def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) ->
     if not is_fast(fast.accepted):
         return merged
     refusing = [state for state in map(ordinary_state, inputs) if not versions.covers(fast.base, state)]
-    if owners - len(refusing) >= votes_needed(fast.accepted, owners):
+    if owners - len(refusing) >= votes_needed(owners):
         return merged
     return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
 
@@ -116,7 +161,7 @@ def lasting(copies: Collection[bytes], votes: Sequence[bytes], owners: int) -> b
         ballot = decode(copy).accepted
         if not is_fast(ballot):
             return ballot != NO_BALLOT
-        return owners - sum(each != ballot for each in ballots) >= votes_needed(ballot, owners)
+        return owners - sum(each != ballot for each in ballots) >= votes_needed(owners)
 
     def age(copy: bytes) -> tuple[bytes, bytes]:
         register = decode(copy)

@@ -57,7 +57,7 @@ def lifetime(record: bytes) -> Lifetime:
     if form == PAGED:
         return lifetime(records.head_of(record))
     if form == REGISTER:
-        ordinary = records.state_in_register(record)
+        ordinary = records.state_of(record)
         return lifetime(ordinary) if ordinary else Lifetime(0, 0)
     if len(record) >= records.LONG_BYTES:
         record = records.without_long_values(record)

@@ -1,7 +1,7 @@
 """The *linearizable mark* of a record (V10): one dot in its context, which no version has.
 
 So it travels in every state, delta and stub, and no write or merge removes it. Only a step that the owners have agreed on adds
-it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (register.py) counts as linearizable, too.
+it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (conversion.py) counts as linearizable, too.
 """
 
 from __future__ import annotations

@@ -37,8 +37,7 @@ from ringwise.core.data.collections.sifting import (
     sift,
 )
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import has_mark, needs_conversion
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, Dot, Sibling
 from ringwise.core.data.types.or_set import MARK, expired_stamp, mark_of
@@ -51,7 +50,7 @@ Part: TypeAlias = Callable[[bytes], bytes]  # gets the result so far, and return
 
 def is_behind(mirror: bytes, local: bytes) -> bool:
     """Whether the record has all changes of the mirror, and more. That needs no member of either."""
-    if not isinstance(mirror, IndexedCollection) or is_register(local) or versions.is_partial(local):
+    if not isinstance(mirror, IndexedCollection) or needs_conversion(local) or versions.is_partial(local):
         return False
     mine = local.progress if isinstance(local, IndexedCollection) else Progress.of(versions.seen_dots(local))
     return mine.includes(mirror.progress) and mine != mirror.progress

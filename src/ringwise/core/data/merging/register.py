@@ -1,8 +1,10 @@
-"""The record of a linearizable key up to release 0.4.0 (V10): the state that its owner has accepted, with two ballots.
+"""The register: the record of a linearizable key up to release 0.4.0 (R7), with an accepted state and two ballots.
 
-    checksum 8 | 08 | digest 8 | promised 18 | accepted 18 | length of the base u32 | base | state
+    register  checksum 8 | 08 | digest 8 | promised 18 | accepted 18 | length of the base u32 | base | state
+    change    checksum 8 | 09 | digest 8 | promised 18 | accepted 18 | delta
 
-    base, state  ordinary records       promised, accepted  ballots (core/data/ballots.py)
+Base and state are ordinary records. A change stands only in the logs of those releases, for a large state. It has the checksum
+and the digest of its result. Its delta is one of deltas.py or patches.py, or empty if only the ballots have changed.
 
 The checksum is that of the accepted ballot and the state. The promise is only this owner's, so two owners with the same accepted
 state have the same checksum. The digest covers everything, and shows damage (S4). Both are made from the checksums of base and
@@ -11,28 +13,35 @@ state, so a large collection need not be read for them.
 The first bit is 0 in a *fast* ballot, with which a proposer asks for a state at once, without a prepare. All fast ballots are
 below all others, and need more votes (`votes_needed`). Until a greater ballot is accepted, the owner keeps the ordinary record
 from before, the base, because a fast state need not last.
+
+Only versions.py and conversion.py import this module. record.py finds the state in a register, and checks the digest.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
-from ringwise.core.data.ballots import NO_BALLOT, stamp_of
+from ringwise.core.data.ballots import BALLOT_BYTES, NO_BALLOT
+from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import (
-    ACCEPTED_AT,
-    CHECKSUM_BYTES,
+    CHECKSUM,
+    COUNT_AT,
     FORM_AT,
-    PROMISED_AT,
+    REGISTER,
+    REGISTER_BALLOTS_AT,
     REGISTER_BASE_AT,
+    REGISTER_CHANGE,
     Indexed,
-    with_collection,
 )
 
-# Made once, because each operation takes this part of a record several times.
-_FORM = slice(FORM_AT, FORM_AT + 1)
+_DIGEST = slice(COUNT_AT, REGISTER_BALLOTS_AT)
+_PROMISED = slice(_DIGEST.stop, _DIGEST.stop + BALLOT_BYTES)
+_ACCEPTED = slice(_PROMISED.stop, _PROMISED.stop + BALLOT_BYTES)
+_CHANGE = bytes([REGISTER_CHANGE])
 
 
 class Register(NamedTuple):
@@ -44,75 +53,76 @@ class Register(NamedTuple):
     base: bytes = b""  # only with a fast ballot
 
     def encode(self) -> bytes:
-        """The record of the key."""
-        return encode(self.promised, self.accepted, self.state, records.encoded(self.base))
+        """Returns the record of the key."""
+        state, base = self.state, records.encoded(self.base)
+        checksum = xxh3_64_digest(self.accepted + state[CHECKSUM])
+        ballots = self.promised + self.accepted + len(base).to_bytes(4, "big")
+        digest = xxh3_64_digest(checksum + ballots + base[CHECKSUM] + state[CHECKSUM])
+        head = b"%b%c%b%b" % (checksum, REGISTER, digest, ballots)
+        if isinstance(state, Indexed) and not base:
+            return records.with_collection(head, state)
+        return head + base + records.encoded(state)
 
-    @property
-    def ordinary(self) -> bytes:
-        """The record from before the key became linearizable, if nothing else is known to last."""
-        return self.state if self.accepted == NO_BALLOT else self.base
+
+class Change(NamedTuple):
+    """A change of a register in a log."""
+
+    promised: bytes
+    accepted: bytes
+    delta: bytes
+    digest: bytes  # of the result
 
 
-def encode(promised: bytes, accepted: bytes, state: bytes, base: bytes) -> bytes:
-    """The record of a `Register` with these fields. HOT"""
-    checksum = xxh3_64_digest(accepted + state[:CHECKSUM_BYTES])
-    head = b"%b%b%b" % (promised, accepted, len(base).to_bytes(4, "big"))
-    digest = xxh3_64_digest(checksum + head + base[:CHECKSUM_BYTES] + state[:CHECKSUM_BYTES])
-    if isinstance(state, Indexed) and not base:
-        return with_collection(b"%b\x08%b%b" % (checksum, digest, head), state)
-    return b"%b\x08%b%b%b%b" % (checksum, digest, head, base, records.encoded(state))
+def decode(record: bytes) -> Register:
+    """Returns the register in a record. The record of an ordinary key is a register that nobody has asked yet."""
+    if not needs_conversion(record):
+        return Register(NO_BALLOT, NO_BALLOT, record)
+    state = records.state_of(record)
+    base = b"" if isinstance(record, Indexed) else record[REGISTER_BASE_AT : len(record) - len(state)]
+    return Register(record[_PROMISED], record[_ACCEPTED], state, base)
+
+
+def is_change(logged: bytes) -> bool:
+    return logged[FORM_AT:COUNT_AT] == _CHANGE
+
+
+def decode_change(logged: bytes) -> Change:
+    return Change(logged[_PROMISED], logged[_ACCEPTED], logged[_ACCEPTED.stop :], logged[_DIGEST])
+
+
+def digest_of(record: bytes) -> bytes:
+    return record[_DIGEST]
 
 
 def is_fast(ballot: bytes) -> bool:
     return NO_BALLOT < ballot < b"\x80"
 
 
-def votes_needed(ballot: bytes, owners: int) -> int:
-    """How many of the owners have to accept a state with this ballot before it lasts.
+def votes_needed(owners: int) -> int:
+    """Returns how many of the owners have to accept a state with a fast ballot before it lasts.
 
     Two fast states have the same base, and only one may last. So two fast quorums and a majority have an owner in common
     (L. Lamport, "Fast Paxos", 2006). With three owners, these are all.
     """
     majority = owners // 2 + 1
-    return owners - (majority - 1) // 2 if is_fast(ballot) else majority
+    return owners - (majority - 1) // 2
 
 
-def is_register(record: bytes) -> bool:
-    """Whether the key is linearizable. HOT"""
-    return record[_FORM] == b"\x08"
+def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], bytes], is_copy: bool) -> bytes:
+    """Returns the record with the state that was accepted last. If none was accepted, it merges the ordinary states.
 
-
-def decode(record: bytes) -> Register:
-    """The register in a record. The record of an ordinary key is a register that nobody has asked yet."""
-    if not is_register(record):
-        return Register(NO_BALLOT, NO_BALLOT, record)
-    state = records.state_in_register(record)
-    base = b"" if isinstance(record, Indexed) else record[REGISTER_BASE_AT : len(record) - len(state)]
-    return Register(record[PROMISED_AT:ACCEPTED_AT], record[ACCEPTED_AT : REGISTER_BASE_AT - 4], state, base)
-
-
-def has_base(record: bytes) -> bool:
-    """Whether the record has a fast state, and an ordinary record from before it."""
-    return is_register(record) and bool(decode(record).base)
-
-
-def has_promise_after(record: bytes, stamp: int) -> bool:
-    """Whether an owner has promised a ballot with a greater stamp."""
-    return is_register(record) and stamp_of(decode(record).promised) > stamp
-
-
-def without_state(record: bytes) -> bytes:
-    """What is left when all owners drop a dead record.
-
-    A linearizable key loses its state first, and the promise in the next round. If the owners dropped both at once, some of them
-    could then acknowledge an ordinary write, which the state of another owner would replace.
+    Neither record has the mark. `is_copy`: the local one is that of a new owner, and the other one that of an earlier owner.
     """
-    register = decode(record)
-    return b"" if register.accepted == NO_BALLOT else Register(register.promised, NO_BALLOT, b"").encode()
+    mine, theirs = decode(local), decode(other)
+    if mine.accepted == theirs.accepted == NO_BALLOT:
+        merged = Register(max(mine.promised, theirs.promised), NO_BALLOT, merge_ordinary(mine.state, theirs.state))
+    else:
+        merged = _taken_over(mine, theirs) if is_copy else _newer(mine, theirs)
+    return local if merged == mine else merged.encode()
 
 
-def taken_over(local: Register, other: Register) -> Register:
-    """What a new owner has after it has copied the register of an earlier one.
+def _taken_over(local: Register, other: Register) -> Register:
+    """Returns what a new owner has after it has copied the register of an earlier one.
 
     It takes the place of an owner that may have accepted this state. So it needs the state, even if it has promised a greater
     ballot already: nobody has counted that promise alone.
@@ -121,8 +131,8 @@ def taken_over(local: Register, other: Register) -> Register:
     return newest._replace(promised=max(local.promised, other.promised))
 
 
-def newer(local: Register, other: Register) -> Register:
-    """What an owner has after a repair brought it the register of another owner, whose state was accepted later.
+def _newer(local: Register, other: Register) -> Register:
+    """Returns what an owner has after a repair brought it the register of another owner.
 
     An owner that has promised a greater ballot keeps its state: the proposer of that ballot goes on from what the owner told it.
     A fast state need not last, and this owner may have acknowledged an ordinary write that it was not made from. So only a step

@@ -10,8 +10,7 @@ from math import isnan
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
-from ringwise.core.data.ballots import stamp_of
-from ringwise.core.data.merging import conversion, register, versions
+from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -24,7 +23,6 @@ from ringwise.core.data.record import (
     OTHERS_AT,
     PAGED,
     PLAIN,
-    REGISTER_BASE_AT,
     ROWS,
     STAMP_AT,
     Sibling,
@@ -50,14 +48,10 @@ def check_record(record: bytes) -> int:
     if not needs_conversion(record):
         _check_state(record, _STATES_AND_DELTA)
         return versions.max_stamp(record)
-    parts = register.decode(record)
-    if len(record) < REGISTER_BASE_AT or parts.encode() != record:
-        raise RecordDamaged("its checksum does not match")
-    stamps = [stamp_of(parts.promised), stamp_of(parts.accepted)]
-    for state in filter(None, (parts.state, parts.base)):
+    stamp, states = conversion.checked_parts(record)
+    for state in states:
         _check_state(state, _STATES)
-        stamps.append(versions.max_stamp(state))
-    return max(stamps)
+    return max([stamp, *map(versions.max_stamp, states)])
 
 
 def is_state(record: bytes) -> bool:

@@ -23,7 +23,7 @@ that the decoded states would give: tests/core/data/test_versions.py compares th
 neighbours through the module, so that tests can put faults in their place.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import cast
 
@@ -32,7 +32,6 @@ from msgspec import structs
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
-from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collections import (
     collection_changes,
@@ -46,14 +45,15 @@ from ringwise.core.data.collections.collection_supplement import merge_supplemen
 from ringwise.core.data.collections.head import collection_in, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.collections.page_faults import Unpurged
+from ringwise.core.data.merging import register
 from ringwise.core.data.merging.linearizable import (
     MARK_ACTOR,
     MARK_DOT,
     ONLY_MARK,
     has_mark,
     is_set_aside,
+    needs_conversion,
 )
-from ringwise.core.data.merging.register import Register, decode, is_register, newer, taken_over
 from ringwise.core.data.record import (
     AFTER_FORM,
     CHECKSUM_BYTES,
@@ -165,23 +165,17 @@ def merge(a: bytes, b: bytes) -> bytes:
 
 def copy_merge(local: bytes, other: bytes) -> bytes:
     """The join of the record of a new owner and that of an earlier one (T4)."""
-    if local and other and (is_register(local) or is_register(other)):
-        return _merge_registers(local, other, taken_over)
+    if local and other and (needs_conversion(local) or needs_conversion(other)):
+        return _merge_registers(local, other, is_copy=True)
     return merge(local, other)
 
 
-def _merge_registers(local: bytes, other: bytes, join: Callable[[Register, Register], Register] = newer) -> bytes:
-    """V10: the marked record that has replaced a register, or else the state that was accepted last. Only as long as none was
-    accepted, the ordinary states are merged."""
+def _merge_registers(local: bytes, other: bytes, is_copy: bool = False) -> bytes:
+    """Returns the join of a register and any record. A marked record has replaced the register (V10)."""
     for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
         if each and each[FORM_AT] != EXCERPT and has_mark(each):
             return each
-    mine, theirs = decode(local), decode(other)
-    if mine.accepted == theirs.accepted == NO_BALLOT:
-        merged = Register(max(mine.promised, theirs.promised), NO_BALLOT, merge(mine.state, theirs.state))
-    else:
-        merged = join(mine, theirs)
-    return local if merged == mine else merged.encode()
+    return register.merge(local, other, merge, is_copy)
 
 
 def with_mark(record: bytes) -> bytes:
@@ -611,7 +605,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
         return False
     if form == GENERAL:
         state = records.unpack_general(record[COUNT_AT:])
-    elif form == REGISTER and (inner := records.state_in_register(record)):
+    elif form == REGISTER and (inner := records.state_of(record)):
         return is_dead(inner, wall_ms)
     elif form == PAGED:
         return is_dead(head_of(record), wall_ms)
@@ -671,8 +665,7 @@ def without_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 def expiring_hash(record: bytes) -> IndexedCollection | None:
     """A hash of any size as an indexed collection; None unless one of its fields has an expiry."""
-    if is_register(record):
-        record = records.state_in_register(record)
+    record = records.state_of(record)
     if not record or record[FORM_AT] != ROWS or (type(record) is bytes and _OF_EXPIRING not in record):
         return None
     indexed = _index(record)
@@ -681,8 +674,7 @@ def expiring_hash(record: bytes) -> IndexedCollection | None:
 
 def _index(record: bytes) -> IndexedCollection | None:
     """A record of any size as an indexed collection."""
-    if is_register(record):
-        record = records.state_in_register(record)
+    record = records.state_of(record)
     return record if isinstance(record, IndexedCollection) else _index_small(record)
 
 
@@ -795,8 +787,8 @@ def max_stamp(record: bytes) -> int:
         record = record if len(record) < records.LONG_BYTES else records.without_long_values(record)
         if len(siblings := records.unpack(record).siblings) == 1:
             return siblings[0].stamp
-    if is_register(record):
-        return max_stamp(records.state_in_register(record))
+    if record[FORM_AT] == REGISTER:
+        return max_stamp(records.state_of(record))
     indexed = as_indexed(record)
     if indexed is not None:
         return indexed.totals.stamp
