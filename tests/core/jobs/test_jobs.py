@@ -225,3 +225,57 @@ def test_a_remote_raises_when_the_dialogue_cannot_go_on(error):
         a.receive(cluster.links[a.id, b.id], ReadReply(a.peers.last_id, [], [], [(0, STALE)]))
     lose_frames(cluster, a, b, 200)
     assert raised == [(error, STALE if error is RemoteFailed else 0)]
+
+
+def test_questions_end_in_the_order_of_their_replies_and_a_pause_without_one_gives_none():
+    cluster, ended = Cluster(), []
+    a, b, c = cluster.nodes
+
+    def work(job):
+        questions = {each.peer: each for each in job.ask_each([b.id, c.id], read_of(a), ReadReply)}
+        while questions:
+            question = job.next_ended(questions, 0)
+            ended.append(question and (question.peer, bool(question.reply)))
+
+    a.jobs.start(work)
+    a.end_turn()
+    assert ended == [], "although the time has passed"
+    a.run_timers()
+    cluster.carry(cluster.links[a.id, c.id])
+    c.end_turn()
+    cluster.carry(cluster.back[a.id, c.id])
+    cluster.cut(a, b)
+    assert ended == [None, (c.id, True), (b.id, False)]
+
+
+@pytest.mark.parametrize(("code", "sent"), [(BEHIND, [Learn, Read]), (STALE, [EpochReport])])
+def test_a_question_on_the_same_topology_outlasts_a_refusal(code, sent):
+    cluster, questions = Cluster(), []
+    a, b, _ = cluster.nodes
+
+    def work(job):
+        questions.append(job.ask_on_same_topology(b.id, read_of(a), ReadReply))
+        job.wait_until(lambda: not questions[0].is_open, inf)
+
+    a.jobs.start(work)
+    a.end_turn()
+    link = cluster.links[a.id, b.id]
+    link.wire.clear()
+    a.receive(link, ReadReply(questions[0].id, [], [], [(0, code)]))
+    a.end_turn()
+    assert [type(each) for each in link.take()] == sent
+    assert questions[0].is_open and a.peers.owes_answer(b.id) == (code == BEHIND)
+
+
+def test_a_posted_question_takes_only_the_first_reply_of_its_peer():
+    cluster, questions = Cluster(), []
+    a, b, c = cluster.nodes
+
+    def work(job):
+        questions.extend(job.post(peer.id, 7, EpochReport(1, False)) for peer in (b, c))
+        job.wait_until(lambda: questions[0].reply, inf)
+
+    a.jobs.start(work)
+    for peer, request_id, reply in ((b, 8, "other"), (b, 7, "first"), (b, 7, "second"), (c, 7, "late")):
+        a.jobs.receive(peer.id, request_id, reply)
+    assert [each.replies for each in questions] == [["first"], []] and not a.jobs.posted

@@ -3,8 +3,8 @@
     questions = job.ask_each(owners, message, Reply)
     job.wait_until(lambda: any(each.reply for each in questions), deadline_ms)
 
-A reply or a lost question resumes the job at once. A new topology, and a peer that comes or goes, resume it in the next run of
-the timers. Code that changes any other condition of the job calls `resume`.
+A reply or a lost question resumes the job at once, and a new topology does so for a short job. A peer that comes or goes resumes
+it in the next run of the timers. Code that changes any other condition of the job calls `resume`.
 
 Invariant: a pause may end early, as a timer may run early. So every wait is a loop that tests its condition.
 """
@@ -17,7 +17,14 @@ from typing import Any, TypeAlias, TypeVar
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.fibers import Cancelled, Fibers, Future
-from ringwise.core.jobs.question import Asker, PeerQuestion, Question
+from ringwise.core.jobs.question import (
+    Asker,
+    PeerQuestion,
+    PostedQuestion,
+    PostedQuestions,
+    Question,
+    SameTopologyQuestion,
+)
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.timers import SOON, Timer
@@ -40,11 +47,12 @@ def never() -> bool:
 class Job:
     """Gives a piece of work the means to wait. `Jobs` makes it (registry.py). Each method that waits may raise Cancelled."""
 
-    def __init__(self, peers: Peers, topology: Topology, fibers: Fibers, timer: Timer) -> None:
+    def __init__(self, peers: Peers, topology: Topology, fibers: Fibers, posted: PostedQuestions, timer: Timer) -> None:
         self.peers, self.topology, self.timer = peers, topology, timer
         self.due_ms = inf  # The present pause ends then.
         self.cancellations = 0
         self._fibers, self._now = fibers, peers.now
+        self._posted = posted
         self._pause: Future | None = None
         self._open_questions: dict[Question[Any], None] = {}
 
@@ -90,6 +98,17 @@ class Job:
         if isinstance(outcomes[0], BaseException):
             raise outcomes.pop(0)  # type: ignore[misc]  # In a variable, it would form a circle with its traceback.
         return outcomes[0]
+
+    def next_ended(self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
+        """Removes and returns a question that has its reply, or is lost. If there is none, it pauses once.
+
+        Returns None if there is still none. A caller that tests its deadline only then takes all replies of the present turn,
+        even if its node has stood still beyond the deadline (B3).
+        """
+        if all(each.is_open for each in questions.values()):
+            self.pause(until_ms)
+        node = next((node for node, each in questions.items() if not each.is_open), None)
+        return None if node is None else questions.pop(node)
 
     def list_rows(self, request: Callable[[Callable[..., None]], bool]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
         """Returns the rows of a listing of the store, and the position behind them. Asks again while the store is too busy."""
@@ -149,8 +168,20 @@ class Job:
             question.send()
         return questions
 
+    def ask_on_same_topology(self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
+        """Sends a request in the foreground, whose reply is never a refusal for a stale topology (question.py)."""
+        request_id: int = message.id  # type: ignore[union-attr]
+        question = SameTopologyQuestion(self._asker(), peer, request_id, encode(message), kind, False, False)
+        question.send()
+        return question
+
+    def post(self, peer: NodeId, request_id: int, message: Message) -> Question[Any]:
+        """Sends a message over any link. Its reply goes to `Jobs.receive`, and the job does not hear if it is lost."""
+        self.peers.post_over_any_link(peer, message)
+        return PostedQuestion(self._asker(), peer, request_id, self._posted)
+
     def expect(self, node: NodeId) -> Question[Any]:
-        """Returns a question whose reply is no frame that `Peers` knows. The caller has the reply passed to `take`."""
+        """Returns a question whose reply a callback brings. The caller has the reply passed to `take`."""
         return Question(self._asker(), node)
 
     def close_questions(self) -> None:

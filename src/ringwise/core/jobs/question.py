@@ -10,11 +10,11 @@ room. The job has to set a deadline, because the reply may never come.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, NodeId
+from ringwise.core.peers.messages import BEHIND, STALE, Answer, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.topology_sync import sync_topology
 
@@ -59,6 +59,23 @@ class Question(Generic[T]):
     def close(self) -> None:
         """Ignores all further replies."""
         self._asker.open_questions.pop(self, None)
+
+
+PostedQuestions: TypeAlias = dict[tuple[NodeId, int], Question[Any]]  # by peer and request id
+
+
+class PostedQuestion(Question[T]):
+    """Waits for a reply that is no `Answer`, and may come over any link. `Jobs.receive` finds it in `posted`."""
+
+    def __init__(self, asker: Asker, peer: NodeId, request_id: int, posted: PostedQuestions) -> None:
+        super().__init__(asker, peer)
+        self._id, self._posted = request_id, posted
+        posted[peer, request_id] = self
+
+    def close(self) -> None:
+        if self.is_open:
+            del self._posted[self.peer, self._id]
+        super().close()
 
 
 class PeerQuestion(Question[A], Request):
@@ -118,6 +135,22 @@ class PeerQuestion(Question[A], Request):
     def close(self) -> None:
         super().close()
         self._asker.peers.end_in_background(self.peer, self.id)
+
+
+class SameTopologyQuestion(PeerQuestion[A]):
+    """Takes no refusal for a stale topology as its reply (T5).
+
+    A peer that is behind gets the document, and then the question again. If this node is behind, the question stays open. The
+    peer sends its document, which resumes the job.
+    """
+
+    def take(self, reply: A) -> None:
+        refusals = refusals_in(reply)
+        if refusals.isdisjoint((BEHIND, STALE)):
+            super().take(reply)
+        elif BEHIND in refusals and self.is_open:
+            self.send()
+            self._asker.resume()  # The question is lost if the frame could not be sent.
 
 
 def refusals_in(message: Answer) -> set[int]:

@@ -16,6 +16,8 @@ from math import inf
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.fibers import Cancelled, Fibers
 from ringwise.core.jobs.job import HoldsRecords, Job, always
+from ringwise.core.jobs.question import PostedQuestions
+from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.requests import Peers
 
 
@@ -24,6 +26,7 @@ class Jobs:
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers) -> None:
         self.peers, self.topology, self.fibers = peers, topology, fibers
+        self.posted: PostedQuestions = {}
         self._under_way: dict[Job, HoldsRecords] = {}
         self._short: dict[Job, None] = {}
         self._timer = peers.timers.add(self._resume_due)
@@ -58,8 +61,18 @@ class Jobs:
             del self._under_way[job]
             job.close_questions()
 
+    def receive(self, peer: NodeId, request_id: int, reply: object) -> None:
+        """Hands a reply to the job that has posted its question. Ignores one that is late."""
+        if (question := self.posted.get((peer, request_id))) is not None:
+            question.take(reply)
+
+    def apply_topology(self) -> None:
+        """Resumes the short jobs, so that those with outdated questions ask again in this turn (T5)."""
+        for job in list(self._short):
+            job.resume()
+
     def _run_short(self, work: Callable[[Job], None], holds_records: HoldsRecords) -> None:
-        job = Job(self.peers, self.topology, self.fibers, self._timer)
+        job = Job(self.peers, self.topology, self.fibers, self.posted, self._timer)
         self._short[job] = None
         try:
             self.run(job, lambda: work(job), holds_records)
@@ -84,7 +97,7 @@ class PlannedJob(Job):
     """Runs one piece of work at a time, as its plan says. The work waits only by the methods of its job."""
 
     def __init__(self, jobs: Jobs, plan: Callable[[], float], holds_records: HoldsRecords) -> None:
-        super().__init__(jobs.peers, jobs.topology, jobs.fibers, jobs.peers.timers.add(self._go_on))
+        super().__init__(jobs.peers, jobs.topology, jobs.fibers, jobs.posted, jobs.peers.timers.add(self._go_on))
         self.timer.name = plan.__qualname__
         self.purpose: object = None  # of the last work, unless that was cancelled
         self._jobs, self._plan, self._holds_records = jobs, plan, holds_records
