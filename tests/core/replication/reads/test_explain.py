@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.core.nodes import Cluster, Heard
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, Level
 from ringwise.core.data.merging import versions
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, NotReady
 from ringwise.core.node import Node
 from ringwise.core.replication.reads.explain import Explanation
 
@@ -71,3 +74,51 @@ def test_a_node_that_is_no_owner_asks_the_owners() -> None:
     for node in cluster.nodes:
         told = explained(cluster, node, key)
         assert len(told) == 3 and set(told.values()) == {("answered", b"1")}
+
+
+def states_of(scene, explanation):
+    return {scene.names[copy.owner]: copy.state for copy in explanation.copies}
+
+
+def test_without_a_topology_there_is_no_explanation():
+    node, told = Cluster().nodes[0], []
+    node.topology.epoch = 0
+    node.explain(b"k", told.append)
+    assert [type(each) for each in told] == [NotReady]
+
+
+def test_an_owner_has_a_request_timeout_to_answer_and_is_down_if_its_link_breaks():
+    scene, told = Scene(3, FAST), []
+    scene.command("hold", "*>a")
+    scene.node("a").explain(b"k", told.append)
+    scene.command("cut", "a>c")
+    scene.command("tick", FAST.request_timeout_ms - 10)
+    assert not told
+    scene.command("tick", 10)
+    assert states_of(scene, told[0]) == {"a": "answered", "b": "silent", "c": "down"}
+
+
+@pytest.mark.parametrize(("can_load", "state"), [(True, "answered"), (False, "refused")])
+def test_the_own_copy_is_loaded_from_the_bucket_that_was_named(can_load, state):
+    scene, told = Scene(3, FAST), []
+    scene.command("a>", "SELECT 1; RW.AT all SET k v")
+    node = scene.node("a")
+    bucket = node.buckets.get(1)
+    node.store.cold.add(bucket.row_key(b"k"))
+    if not can_load:
+        node.store.load = lambda *_: False
+    node.explain(b"k", told.append, bucket)
+    scene.command("load", "a")
+    assert states_of(scene, told[0])["a"] == state
+    assert [bool(copy.record) for copy in told[0].copies] == [can_load, True, True]
+
+
+def test_other_nodes_are_listed_by_whether_they_have_a_copy_and_not_at_all_without_an_answer():
+    scene, told = Scene(6, FAST), []
+    scene.command("cut", "c")
+    scene.command("a>", "SET k v")
+    scene.command("hold", "f>a")
+    scene.node("a").explain(b"k", told.append)
+    scene.command("cut", "a>f")
+    assert [scene.names[copy.owner] for copy in told[0].fallbacks] == ["d"]
+    assert [scene.names[node] for node in told[0].without_copy] == ["e"]
