@@ -6,7 +6,7 @@ An owner is asked with an empty digest, so it sends its record in any case (`cor
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -15,10 +15,10 @@ from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure, NotReady
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.jobs.job import Job, never
+from ringwise.core.jobs.question import Question
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.peers import messages
-from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, NodeId, ReadReply, encode
+from ringwise.core.peers.messages import DAMAGED, NodeId, Read, ReadReply
 
 ANSWERED = "answered"
 DOWN = "down"
@@ -56,91 +56,73 @@ class Explanation:
 Done = Callable[[Explanation | Failure], None]
 
 
-@dataclass(eq=False)
-class _Question(Request):
-    """An explanation that waits for answers."""
-
-    explanations: Explanations
-    id: int
-    started_ms: float
-    key: bytes
-    slot: int
-    owners: tuple[NodeId, ...]
-    copies: dict[NodeId, Copy | None]  # None: no answer yet
-    done: Done
-
-    def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, ReadReply):
-            self.explanations.receive(self, link, message)
-
-    def lost(self, peer: NodeId) -> None:
-        self.explanations.add(self, Copy(peer, DOWN, b""))
-
-
 class Explanations(NodeProtocol):
-    """Asks all owners of a key, on any node."""
+    """Asks all owners of a key, on any node. Its jobs write nothing back, so they do not hold up quiescence (V8)."""
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, fallbacks: Fallbacks) -> None:
         super().__init__(shared)
         self._hints = hints
         self._fallbacks = fallbacks
-        self._open: dict[int, _Question] = {}
-        self._deadlines = self._timers.watch(self._open, self._config.request_timeout_ms, self._check)
 
     def explain(self, key: bytes, done: Done, bucket: Bucket | None = None) -> None:
         """Calls `done` once, with the copies or with the reason why there can be none."""
-        topology, me = self._topology, self._peers.me
-        if not topology.epoch:
+        if not self._topology.epoch:
             done(NotReady("this node is in no cluster yet"))
             return
         bucket = bucket or self._buckets.home
-        slot, rkey = bucket.slot_of(key), bucket.row_key(key)
-        others = self._fallbacks.order(topology.sets[topology.owner_set[slot]])[:OTHERS_MAX]
+        self._shared.jobs.start(lambda job: done(self._explain(job, key, bucket)), holds_records=never)
+
+    def _explain(self, job: Job, key: bytes, bucket: Bucket) -> Explanation:
+        topology, slot = self._topology, bucket.slot_of(key)
         owners = topology.owners[slot]
-        copies = dict.fromkeys((*owners, *filter(self._peers.is_up, others)))
-        question = _Question(self, self._peers.next_id(), self._now.now_ms, key, slot, owners, copies, done)
-        self._open[question.id] = question
-        self._deadlines.note_new()
-        frame = encode(messages.Read(question.id, topology.epoch, False, [slot], [rkey], [b""]))
-        for node in question.copies:
-            if node == me:
-                self._add_own(question, slot, rkey)
-            elif not self._peers.is_up(node) or not self._peers.ask(node, question, frame):
-                self.add(question, Copy(node, DOWN, b""))
+        others = self._fallbacks.order(topology.sets[topology.owner_set[slot]])[:OTHERS_MAX]
+        nodes = [*owners, *others]
+        copies = self._collect(job, self._ask(job, nodes, slot, bucket.row_key(key)))
+        of_owners = [copies.pop(owner, Copy(owner, DOWN, b"")) for owner in owners]
+        answered = [copy for copy in copies.values() if copy.state == ANSWERED]
+        fallbacks = [copy for copy in answered if copy.record or copy.hinted]
+        without_copy = tuple(copy.owner for copy in answered if copy not in fallbacks)
+        return Explanation(key, slot, of_owners, fallbacks, without_copy)
 
-    def _add_own(self, question: _Question, slot: int, rkey: bytes) -> None:
-        record, me = self._store.find(slot, rkey), self._peers.me
+    def _ask(self, job: Job, nodes: list[NodeId], slot: int, row_key: bytes) -> dict[NodeId, Question[ReadReply]]:
+        """Asks the nodes that are up for their copies."""
+        message = Read(self._peers.next_id(), self._topology.epoch, False, [slot], [row_key], [b""])
+        questions: dict[NodeId, Question[ReadReply]] = {}
+        for node in filter(self._peers.is_up, nodes):
+            if node == self._peers.me:
+                questions[node] = job.expect(node)
+                self._read_own(slot, row_key, questions[node].take)
+            else:
+                questions[node] = job.ask(node, message, ReadReply)
+        return questions
+
+    def _read_own(self, slot: int, row_key: bytes, then: Callable[[ReadReply], None]) -> None:
+        """Calls `then` with the reply that this node would give to a peer."""
+        record = self._store.find(slot, row_key)
         if record is None:
-            again = partial(self._add_own, question, slot, rkey)
-            self._loader.load(slot, rkey, again, lambda _: self.add(question, Copy(me, REFUSED, b"")))
+            again = partial(self._read_own, slot, row_key, then)
+            self._loader.load(slot, row_key, again, lambda _failure: then(ReadReply(0, [], [], [(0, DAMAGED)])))
         else:
-            self.add(question, Copy(me, ANSWERED, record, tuple(self._hints.hints_of(rkey))))
+            then(ReadReply(0, [0], [(0, record)], [], [*self._hints.hints_of(row_key)]))
 
-    def receive(self, question: _Question, link: Link, message: ReadReply) -> None:
-        """A node has answered."""
-        self._peers.answered(link.peer, message.id)
-        record = message.differing[0][1] if message.differing else b""
-        state = REFUSED if message.refused else ANSWERED
-        self.add(question, Copy(link.peer, state, record, tuple(message.hinted)))
+    def _collect(self, job: Job, questions: dict[NodeId, Question[ReadReply]]) -> dict[NodeId, Copy]:
+        """Returns the copy of each node that was asked, in their order. It waits for a request timeout at most."""
+        copies = {node: Copy(node, SILENT, b"") for node in questions}
+        began_ms = self._now.now_ms
+        while questions:
+            if (question := job.next_ended(questions, began_ms + self._timeout_ms)) is not None:
+                copies[question.peer] = _copy_in(question)
+            elif self._now.now_ms >= began_ms + self._timeout_ms:
+                break
+        return copies
 
-    def add(self, question: _Question, copy: Copy) -> None:
-        """Adds the copy of one node. After the last one, the explanation is complete."""
-        if question.copies[copy.owner] is None and question.id in self._open:
-            record = summary(copy.record)
-            is_whole = record[CHECKSUM] == copy.record[CHECKSUM]
-            question.copies[copy.owner] = replace(copy, record=record if is_whole else Summary(record))
-            if None not in question.copies.values():
-                self._end(question)
 
-    def _check(self, question: _Question) -> float:
-        if (due_ms := question.started_ms + self._timeout_ms) <= self._now.now_ms:
-            self._end(question)
-        return due_ms
-
-    def _end(self, question: _Question) -> None:
-        del self._open[question.id]
-        copies = {node: copy or Copy(node, SILENT, b"") for node, copy in question.copies.items()}
-        owners = [copies.pop(owner) for owner in question.owners]
-        others = [copy for copy in copies.values() if copy.state == ANSWERED and (copy.record or copy.hinted)]
-        without_copy = tuple(node for node, copy in copies.items() if copy.state == ANSWERED and copy not in others)
-        question.done(Explanation(question.key, question.slot, owners, others, without_copy))
+def _copy_in(question: Question[ReadReply]) -> Copy:
+    """Returns what a question that has ended tells of the copy of its node."""
+    if (reply := question.reply) is None:
+        return Copy(question.peer, DOWN, b"")
+    record = reply.differing[0][1] if reply.differing else b""
+    shown = summary(record)
+    if shown[CHECKSUM] != record[CHECKSUM]:
+        shown = Summary(shown)
+    return Copy(question.peer, REFUSED if reply.refused else ANSWERED, shown, tuple(reply.hinted))
