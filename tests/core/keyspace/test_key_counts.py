@@ -41,7 +41,7 @@ def counted(cluster, node, level=QUORUM, meanwhile=lambda: None):
         meanwhile()
         cluster.now_ms += 50
         cluster.begin(node)
-        node.key_counts._timer.run()
+        node.jobs._timer.run()
         cluster.run()
     (counts,) = told
     return counts and counts.keys

@@ -6,13 +6,13 @@ DBSIZE needs as many owners that agree as its level reads. If there are too few,
 Before its first such count, an owner waits for the transactions that are pending there (R21).
 INFO, and DBSIZE at a level that reads one owner, take the best count of a majority, or of those that answer in time.
 If some slots have no count at all, as just after a start, INFO estimates them from the others.
+
+Each count is a job at the node that asks, and one at each owner. They hold no record (V8).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
-from dataclasses import dataclass, field
-from functools import partial
+from collections.abc import Callable
 from itertools import compress
 from math import inf
 from operator import not_
@@ -20,6 +20,8 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import LOCAL, MAJORITY, ONE, Level
+from ringwise.core.jobs.job import Job, never
+from ringwise.core.jobs.question import Question
 from ringwise.core.keyspace.census import Census, Report, Sample, samples_of
 from ringwise.core.local.counts import Counts, total
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -34,7 +36,9 @@ AGAIN_MS = 20.0  # before owners that differ are asked again, at least
 SETTLED_AT_ONCE = 512  # written keys, in a step
 SETTLE_STEPS_MAX = 40  # then the counts are taken as they are
 SUMMED_AT_ONCE = 16_384  # slots that have records: a few milliseconds
-JOBS_MAX = 1_000
+JOBS_MAX = 1_000  # that count the keys of this node
+
+_NO_REPORT = Report((), {})
 
 
 class BucketKeys(NamedTuple):
@@ -46,25 +50,8 @@ class BucketKeys(NamedTuple):
     size_bytes: int = 0  # of one copy of their records
 
 
-@dataclass(eq=False, slots=True)
-class _Question:
-    buckets: list[Bucket]
-    census: Census
-    epoch: int
-    owner_set: list[int]  # of the topology in that epoch
-    is_exact: bool
-    done: Callable[[_Question], None]
-    began_ms: float
-    again_ms: float = 0.0
-    pending: set[NodeId] = field(default_factory=set)
-    counted: set[NodeId] = field(default_factory=set)
-
-    def waits_at(self, owner: NodeId) -> bool:
-        return self.is_exact and owner not in self.counted
-
-
 class KeyCounter(NodeProtocol):
-    """Counts keys for this node's clients, and its own for other nodes."""
+    """Counts keys for this node's clients, and answers the counts of other nodes."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -72,35 +59,39 @@ class KeyCounter(NodeProtocol):
         self.record_bytes = 0  # the mean size of a record then
         self._updated_ms = -FRESH_MS
         self._waiting: list[Callable[[], None]] = []  # for an update
-        self._questions: dict[int, _Question] = {}  # by id
-        self._jobs: list[Iterator[None]] = []  # each counts this node's keys, a step in each run of the timer
-        self._timer = self._timers.add(self._go_on)
+        self._reporter = _Reporter(shared)
 
     @property
     def stored(self) -> int:
-        """The keys of all buckets of which this node has a copy."""
+        """Returns the number of keys in all buckets of which this node has a copy."""
         return sum(counts.keys for prefix in self._live if (counts := self._store.counts(prefix, b"")))
 
     def count(self, bucket: Bucket, level: Level, done: Callable[[Counts | None], None]) -> None:
-        """`done` gets None if some slots cannot be counted at this level."""
+        """Calls `done` with the counts of a bucket, or with None if some slots cannot be counted at this level."""
 
-        def complete(question: _Question) -> None:
-            census = question.census
-            is_whole = not census.unsettled if question.is_exact else census.is_covered
-            done(census.total(bucket.number) if is_whole else None)
+        def exact(job: Job) -> None:
+            count = _Count(self._shared, self._reporter, job, [bucket], level.read_scope, level.r)
+            done(count.census.total(bucket.number) if count.ask_until_owners_agree() else None)
 
-        is_exact = level.r != 1 and not bucket.rules.evicts  # owners that evict need never have the same keys
-        self._ask([bucket], level.read_scope, level.r if is_exact else None, complete)
+        # Owners that evict need never have the same keys.
+        if level.r == 1 or bucket.rules.evicts:
+            self.count_each([bucket], lambda _bucket, counts: done(counts), level.read_scope)
+        else:
+            self._shared.jobs.start(exact, holds_records=never)
 
-    def count_each(self, buckets: list[Bucket], done: Callable[[Bucket, Counts | None], None]) -> None:
-        """The same at level `one`, with one question for several buckets."""
+    def count_each(
+        self, buckets: list[Bucket], done: Callable[[Bucket, Counts | None], None], scope: int = ONE.read_scope
+    ) -> None:
+        """Counts several buckets with one question, on which the owners need not agree. Calls `done` for each of them."""
 
-        def complete(question: _Question) -> None:
-            whole = {slots for slots, counted in _counted_slots(question).items() if counted == len(slots)}
+        def work(job: Job) -> None:
+            count = _Count(self._shared, self._reporter, job, buckets, scope)
+            count.ask_once()
+            whole = {slots for slots, counted in count.counted_slots().items() if counted == len(slots)}
             for bucket in buckets:
-                done(bucket, question.census.total(bucket.number) if _slots(bucket) in whole else None)
+                done(bucket, count.census.total(bucket.number) if _slots(bucket) in whole else None)
 
-        self._ask(buckets, ONE.read_scope, None, complete)
+        self._shared.jobs.start(work, holds_records=never)
 
     def update(self, done: Callable[[], None]) -> None:
         """Calls `done` when `buckets` is up to date."""
@@ -109,17 +100,20 @@ class KeyCounter(NodeProtocol):
             return
         self._waiting.append(done)
         if len(self._waiting) == 1:
-            self._ask(list(self._buckets), LOCAL, None, self._updated)
+            self._shared.jobs.start(self._update, holds_records=never)
 
-    def _updated(self, question: _Question) -> None:
-        self._publish(question)
+    def _update(self, job: Job) -> None:
+        count = _Count(self._shared, self._reporter, job, list(self._buckets), LOCAL)
+        # The early figures are for an INFO that cannot wait for the other owners.
+        count.ask_once(early=lambda: self._publish(count.estimates()))
+        self._publish(count.estimates())
         self._updated_ms = self._now.now_ms
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             done()
 
-    def _publish(self, question: _Question) -> None:
-        found = _estimates(question)
+    def _publish(self, found: dict[int, Counts]) -> None:
+        """Sets `buckets` and `record_bytes`. A bucket of which no slot was counted keeps its figures."""
         known = {
             number: each for number, each in self.buckets.items() if number not in found and self._buckets.get(number)
         }
@@ -131,74 +125,8 @@ class KeyCounter(NodeProtocol):
         of_all = total(found.values())
         self.record_bytes = of_all.size_bytes // max(1, of_all.records)
 
-    # -- asking
-
-    def _ask(self, buckets: list[Bucket], scope: int, agreeing: int | None, done: Callable[[_Question], None]) -> None:
-        """`agreeing` is like the R of a level. With None, the owners need not agree."""
-        topology = self._topology
-        numbers = set[int]().union(*(topology.owner_set[each.start : each.stop] for each in set(map(_slots, buckets))))
-        if agreeing is None:
-            census = Census(
-                {each: topology.reachable(each, scope, self._peers.is_up) for each in numbers}, MAJORITY, ()
-            )
-        else:
-            census = Census(
-                {each: topology.in_scope(each, scope) for each in numbers}, agreeing, [each.number for each in buckets]
-            )
-        question = _Question(
-            buckets, census, topology.epoch, topology.owner_set[:], agreeing is not None, done, self._now.now_ms
-        )
-        number = self._peers.next_id()
-        self._questions[number] = question
-        self._timer.after(AGAIN_MS)
-        self._ask_owners(number, question)
-
-    def _ask_owners(self, number: int, question: _Question) -> None:
-        """Asks those of the unsettled sets, unless they owe an answer. The pauses between such rounds double."""
-        me, now_ms = self._peers.me, self._now.now_ms
-        question.again_ms = now_ms + max(AGAIN_MS, now_ms - question.began_ms)
-        owners = {
-            owner for replicas in question.census.unsettled.values() for owner in replicas.serving
-        } - question.pending
-        sampled = [bucket.number for bucket in question.buckets]
-        for peer in self._peers.up(sorted(owners - {me})):
-            question.pending.add(peer)
-            message = KeyCounts(None, number, question.epoch, sampled=sampled, waits=question.waits_at(peer))
-            self._peers.post_over_any_link(peer, message)
-        if me in owners:
-            question.pending.add(me)
-            self._count_own(question.buckets, question.epoch, question.waits_at(me), partial(self._add, number, me))
-        elif not question.pending:
-            question.done(self._questions.pop(number))
-
-    def _add(self, number: int, member: NodeId, report: Report) -> None:
-        question = self._questions.get(number)
-        if question is None or member not in question.pending:
-            return
-        question.pending.remove(member)
-        if report.sets:
-            question.counted.add(member)
-        census = question.census
-        census.add(member, report)
-        if not census.unsettled or not (question.pending or (question.is_exact and census.may_settle)):
-            question.done(self._questions.pop(number))
-        elif member == self._peers.me and question.done == self._updated and census.is_covered:
-            self._publish(question)  # for an INFO that cannot wait for the other owners
-
-    def _go_on(self) -> float:
-        jobs, self._jobs = self._jobs, []
-        for job in jobs:
-            self._step(job)
-        now_ms = self._now.now_ms
-        for number, question in list(self._questions.items()):
-            is_late = now_ms >= question.began_ms + (AGREE_MS if question.is_exact else SILENT_MS)
-            if is_late and self._peers.me not in question.pending:
-                question.done(self._questions.pop(number))
-            elif question.is_exact and now_ms >= question.again_ms:
-                self._ask_owners(number, question)
-        return now_ms + AGAIN_MS if self._questions else inf
-
     def receive(self, link: Link, message: KeyCounts) -> None:
+        """Handles the question of another node, or its answer."""
         if message.buckets is None:
             self._answer(link.peer, message)
             return
@@ -206,9 +134,7 @@ class KeyCounter(NodeProtocol):
             bucket: {number: Sample(Counts(*counts), expired, root) for number, (counts, expired, root) in sets.items()}
             for bucket, sets in message.samples.items()
         }
-        self._add(message.id, link.peer, Report(message.sets, samples))
-
-    # -- counting this node's keys
+        self._shared.jobs.receive(link.peer, message.id, Report(message.sets, samples))
 
     def _answer(self, asker: NodeId, question: KeyCounts) -> None:
         def reply(report: Report) -> None:
@@ -221,21 +147,139 @@ class KeyCounter(NodeProtocol):
             self._peers.post_over_any_link(asker, answer)
 
         buckets = [bucket for bucket in self._buckets if bucket.number in question.sampled]
-        self._count_own(buckets, question.epoch, question.waits, reply)
+        self._reporter.report(buckets, question.epoch, question.waits, reply)
 
-    def _count_own(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
-        if len(self._jobs) >= JOBS_MAX:
-            done(Report((), {}))
+
+class _Count(NodeProtocol):
+    """Asks the owners of some buckets for their reports, and adds these to its `census`."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        reporter: _Reporter,
+        job: Job,
+        buckets: list[Bucket],
+        scope: int,
+        agreeing: int | None = None,
+    ) -> None:
+        """`agreeing` is like the R of a level. With None, the owners need not agree."""
+        super().__init__(shared)
+        topology = self._topology
+        self._reporter, self._job, self._counted_buckets = reporter, job, buckets
+        self._id, self._began_ms = self._peers.next_id(), self._now.now_ms
+        self._epoch, self._owner_set = topology.epoch, topology.owner_set[:]
+        self._questions: dict[NodeId, Question[Report]] = {}  # Their reports are not in the census yet.
+        self._have_counted: set[NodeId] = set()
+        numbers = set[int]().union(*(topology.owner_set[each.start : each.stop] for each in set(map(_slots, buckets))))
+        if agreeing is None:
+            sets = {each: topology.reachable(each, scope, self._peers.is_up) for each in numbers}
+            self.census = Census(sets, MAJORITY, ())
         else:
-            self._step(self._counting(buckets, epoch, waits, done))
+            sets = {each: topology.in_scope(each, scope) for each in numbers}
+            self.census = Census(sets, agreeing, [each.number for each in buckets])
 
-    def _step(self, job: Iterator[None]) -> None:
-        for _ in job:
-            self._jobs.append(job)
-            self._timer.wake()
-            break
+    def ask_once(self, early: Callable[[], None] = lambda: None) -> None:
+        """Waits for a majority of each set, or for the owners that answer in time.
 
-    def _await_transactions(self, buckets: list[Bucket]) -> Generator[None, None, bool]:
+        Calls `early` if all sets have a report when this node has counted, and other reports are still awaited.
+        """
+        self._ask_owners(waits=False)
+        self._collect(self._began_ms + SILENT_MS, is_last=True, early=early)
+
+    def ask_until_owners_agree(self) -> bool:
+        """Returns whether enough owners of each set have agreed in time. The pauses between two rounds double."""
+        deadline_ms = self._began_ms + AGREE_MS
+        while True:
+            self._ask_owners(waits=True)
+            if not self._questions:
+                break
+            again_ms = self._now.now_ms + max(AGAIN_MS, self._now.now_ms - self._began_ms)
+            is_last = again_ms >= deadline_ms
+            self._collect(min(again_ms, deadline_ms), is_last=is_last)
+            if is_last or not self.census.unsettled or not (self._questions or self.census.may_settle):
+                break
+            self._job.sleep(again_ms - self._now.now_ms)
+        return not self.census.unsettled
+
+    def _ask_owners(self, *, waits: bool) -> None:
+        """Asks the owners of the unsettled sets, unless they owe a report.
+
+        With `waits`, each owner lets its pending transactions end before its first count (R21).
+        """
+        me, buckets = self._peers.me, self._counted_buckets
+        owners = {owner for replicas in self.census.unsettled.values() for owner in replicas.serving}
+        owners -= self._questions.keys()
+        waiting = owners - self._have_counted if waits else set()
+        sampled = [bucket.number for bucket in buckets]
+        for peer in self._peers.up(sorted(owners)):
+            message = KeyCounts(None, self._id, self._epoch, sampled=sampled, waits=peer in waiting)
+            self._questions[peer] = self._job.post(peer, self._id, message)
+        if me in owners:
+            self._questions[me] = self._job.expect(me)
+            self._reporter.report(buckets, self._epoch, me in waiting, self._questions[me].take)
+
+    def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
+        """Adds the reports that come until this time to the census. The last round waits for this node in any case."""
+        me, census, questions = self._peers.me, self.census, self._questions
+        while census.unsettled and questions:
+            end_ms = inf if is_last and me in questions else until_ms
+            question = self._job.next_ended(questions, end_ms)
+            if question is not None and (report := question.reply) is not None:
+                census.add(question.peer, report)
+                if report.sets:
+                    self._have_counted.add(question.peer)
+                if question.peer == me and census.unsettled and questions and census.is_covered:
+                    early()
+            elif self._now.now_ms >= end_ms:
+                return
+
+    def counted_slots(self) -> dict[range, int]:
+        """Returns, for the slots of each bucket, on how many of them an owner has reported."""
+        census = self.census
+        return {
+            slots: len(slots)
+            if census.is_covered
+            else sum(map(census.is_reported, self._owner_set[slots.start : slots.stop]))
+            for slots in set(map(_slots, self._counted_buckets))
+        }
+
+    def estimates(self) -> dict[int, Counts]:
+        """Returns the counts of each bucket of which some slots were counted, by its number, and scaled to all its slots."""
+        counted, found = self.counted_slots(), {}
+        for bucket in self._counted_buckets:
+            if sampled := counted[slots := _slots(bucket)]:
+                counts = self.census.total(bucket.number)
+                scaled = Counts(*(each * len(slots) // sampled for each in counts))
+                found[bucket.number] = scaled._replace(ends_ms=counts.ends_ms)
+        return found
+
+
+class _Reporter(NodeProtocol):
+    """Counts the keys of this node, one portion in each run of the timers."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self._under_way = 0
+
+    def report(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
+        """Calls `done` with the counts of the buckets. With `waits`, the pending transactions have to end first (R21).
+
+        The numbers of the sets hold for one epoch, so in another one the report is empty.
+        """
+
+        def work(job: Job) -> None:
+            self._under_way += 1
+            may_count = not waits or self._await_transactions(job, buckets)
+            report = self._count(job, buckets) if may_count else _NO_REPORT
+            self._under_way -= 1
+            done(report if self._topology.epoch == epoch else _NO_REPORT)
+
+        if self._under_way >= JOBS_MAX:
+            done(_NO_REPORT)
+        else:
+            self._shared.jobs.start(work, holds_records=never)
+
+    def _await_transactions(self, job: Job, buckets: list[Bucket]) -> bool:
         """Returns whether those that are pending now have ended in time. Later ones had shown nothing when the count began."""
         rows, deadline_ms = self._shared.pending_rows, self._now.now_ms + AGREE_MS
         if rows.is_loading:
@@ -245,23 +289,17 @@ class KeyCounter(NodeProtocol):
             while name.startswith(prefixes) and rows.is_open(name, changes):
                 if self._now.now_ms >= deadline_ms:
                     return False
-                yield
+                job.pause()
             if not walked % PACED_AT_ONCE:
-                yield
+                job.pause()
         return True
 
-    def _counting(
-        self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]
-    ) -> Iterator[None]:
-        """The numbers of the sets hold for one epoch, so in another one it reports nothing."""
-        if waits and not (yield from self._await_transactions(buckets)):
-            done(Report((), {}))
-            return
+    def _count(self, job: Job, buckets: list[Bucket]) -> Report:
         store, topology = self._store, self._topology
         for _ in range(SETTLE_STEPS_MAX):
             if store.settle(SETTLED_AT_ONCE) and store.fold(SETTLED_AT_ONCE):
                 break
-            yield
+            job.pause()
         sets = {number for number, replicas in enumerate(topology.sets) if self._peers.me in replicas.serving}
         if 0 in store.tree.ready:
             sets.difference_update(compress(topology.owner_set[: topology.slots], map(not_, store.tree.ready)))
@@ -269,40 +307,16 @@ class KeyCounter(NodeProtocol):
         for bucket in (each for each in buckets if store.counts_by_slot(each.prefix)[0]):
             if summed >= SUMMED_AT_ONCE:
                 summed = 0
-                yield
+                job.pause()
             packed, expired = store.counts_by_slot(bucket.prefix)
             tree = store.tree.buckets.get(bucket.prefix)
             samples[bucket.number] = samples_of(
                 packed, expired, store.expired_bytes(bucket.prefix), tree.roots if tree else {}, topology.owner_set
             )
             summed += len(packed)
-        done(Report(sets, samples) if topology.epoch == epoch else Report((), {}))
+        return Report(sets, samples)
 
 
 def _slots(bucket: Bucket) -> range:
-    """Those that may have keys."""
+    """Returns the slots in which the bucket may have keys."""
     return bucket.slots[:1] if bucket.grouped else bucket.slots
-
-
-def _counted_slots(question: _Question) -> dict[range, int]:
-    """For the slots of each bucket: on how many of them an owner has reported."""
-    census = question.census
-    return {
-        slots: len(slots)
-        if census.is_covered
-        else sum(map(census.is_reported, question.owner_set[slots.start : slots.stop]))
-        for slots in set(map(_slots, question.buckets))
-    }
-
-
-def _estimates(question: _Question) -> dict[int, Counts]:
-    """By the number of each bucket of which some slots were counted."""
-    census, found = question.census, {}
-    counted = _counted_slots(question)
-    for bucket in question.buckets:
-        if sampled := counted[slots := _slots(bucket)]:
-            counts = census.total(bucket.number)
-            found[bucket.number] = Counts(*(each * len(slots) // sampled for each in counts))._replace(
-                ends_ms=counts.ends_ms
-            )
-    return found
