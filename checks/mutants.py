@@ -51,10 +51,15 @@ FILES = (
     "core/data/record.py",
     "core/handoff/hints.py",
     "core/replication/replica.py",
+    "core/local/incoming.py",
     "core/cluster/paxos.py",
     "core/data/causal_context.py",
     "core/replication/writes/batch.py",
     # The proposer and the acceptor of R12.
+    "core/updates/attempt.py",
+    "core/updates/key_queues.py",
+    "core/consensus/rounds.py",
+    "core/consensus/chosen.py",
     "core/consensus/agreement.py",
     "core/consensus/fast_path.py",
     "core/transactions/voting.py",
@@ -78,7 +83,7 @@ FILES = (
     "storage/pages/reader.py",
     "storage/pages/free_list.py",
 )
-OF_STEPS = "core/consensus/", "core/local/step_"  # only racing steps reach most of these files
+OF_STEPS = "core/consensus/", "core/updates/", "core/local/step_"  # only racing steps reach most of these files
 TESTS = (
     "tests/core",
     "tests/server/test_groups.py",
@@ -178,7 +183,9 @@ class Trials:
         for item in self.items.values():
             _limit_examples(item.obj)
         gc.unfreeze()  # The tests have frozen what they have imported, and `get_objects` would leave that out.
-        for function in [each for each in gc.get_objects() if isinstance(each, FunctionType)]:
+        functions = [each for each in gc.get_objects() if isinstance(each, FunctionType)]
+        gc.freeze()
+        for function in functions:
             code = function.__code__
             if code.co_filename.startswith(str(SOURCE)):
                 self.functions[code.co_filename, code.co_qualname, code.co_firstlineno].append(function)

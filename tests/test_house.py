@@ -269,13 +269,28 @@ def test_each_package_names_the_file_to_read_first():
         assert any((init.parent / name).exists() for name in named), init
 
 
-def test_each_piece_of_a_hold_has_one_owner():
-    assigned = {
-        (node.attr, path.name)
-        for path in (SOURCE / "core").rglob("*.py")
-        if "hold." in (text := path.read_text())
-        for node in ast.walk(ast.parse(text))
+@pytest.mark.parametrize(("name", "owner"), [("queue", set()), ("lease", {"holder.py"})])
+def test_a_queue_and_a_lease_have_one_owner(name, owner):
+    assigning = {
+        path.name
+        for package in ("leases", "consensus", "updates")
+        for path in (SOURCE / "core" / package).glob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
-        if ast.unparse(node.value) in ("hold", "self.hold", "self._hold")
+        if re.search(rf"\b_?{name}$", ast.unparse(node.value))
     }
-    assert assigned == {("agree", "updates.py"), ("progress", "hold_timers.py")}
+    assert assigning == owner
+
+
+@pytest.mark.parametrize(
+    ("pattern", "files"),
+    [
+        (r"choose_route\(", {"updates/routes.py", "updates/attempt.py"}),
+        (r"class \w+\((Poll|Round)\)", {"consensus/rounds.py", "leases/fence.py"}),
+        (r"encode\((PrepareStep|AcceptSteps?|LockGroups)\b", set()),
+        (r"\bkeep_replaced\(", {"local/late_writes.py", "local/incoming.py"}),
+    ],
+    ids=["routes", "rounds", "accepts", "incoming records"],
+)
+def test_a_job_of_the_write_path_has_one_place(pattern, files):
+    assert files_with(pattern, "core") == {f"core/{file}" for file in files}

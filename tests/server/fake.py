@@ -214,7 +214,7 @@ class FakeNode:
         self.bucket = Bucket(BucketRules())
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected
         self.hints: Any = NoHints()
-        self.reserving: Any = SimpleNamespace(unreserved=0)
+        self.leases: Any = SimpleNamespace(unreserved=0)
         self.reservations: Any = SimpleNamespace(ended_early=0)
         self.late_writes: Any = SimpleNamespace(keys=set())
         self.fallbacks: Any = NoFallbacks()

@@ -10,7 +10,7 @@ from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
 from ringwise.core.config import NodeConfig
-from ringwise.core.consensus.proposer import Proposer
+from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.data.collections import building, collection_sync, tree
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import index_state
@@ -436,12 +436,17 @@ def test_owners_lose_their_parts(lost):
         assert finish().startswith("-NOQUORUM") and (cluster.ask("ZCARD a"), cluster.ask("ZCARD b")) == (COUNT, 1)
 
 
+def accept_unnoticed(agreement, *given, accept=Agreement.accept, **named):
+    accept(agreement, *given, **named)
+    raise UnknownOutcome(2, 1)
+
+
 @pytest.mark.parametrize("are_bodies_lost", [False, True])
 def test_a_rename_in_a_group_that_is_cut_short_is_finished_or_dropped(monkeypatch, are_bodies_lost):
     cluster = Copies("grouped", 3)
     cluster.ask(f"{BOARD};ZADD b 1 old")
     with monkeypatch.context() as patch:
-        patch.setattr(Proposer, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        patch.setattr(Agreement, "accept", accept_unnoticed)
         assert cluster.ask("RENAME a b", cluster.nodes[0]).startswith("-UNKNOWN")
     for node in cluster.nodes if are_bodies_lost else cluster.nodes[:1]:
         node.copying.local._copies.clear()
@@ -456,7 +461,7 @@ def test_a_rename_whose_copy_is_lost_keeps_its_source_if_the_target_has_become_l
     cluster = Copies("tagged", 3)
     cluster.ask(BOARD)
     with monkeypatch.context() as patch:
-        patch.setattr(Proposer, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        patch.setattr(Agreement, "accept", accept_unnoticed)
         assert cluster.ask("RENAME $a $b", cluster.nodes[0]).startswith("-UNKNOWN")
     for node in cluster.nodes:
         node.copying.local._copies.clear()

@@ -12,7 +12,7 @@ from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
 from ringwise.core.consensus import proposer, read_set, short_cut, step_records, write_set
-from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, hashes, lists, long_change, maps, sets, sorted_sets
 from ringwise.core.replication import large_writes
@@ -295,8 +295,8 @@ def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
     for owner, name in (
         (DictStore, "put"),
         (read_set, "size_of_change"),
-        (HeldKeys, "with_tombstone"),
-        (HeldKeys, "ask_owners"),
+        (LeasedKeys, "with_tombstone"),
+        (LeasedKeys, "ask_owners"),
     ):
         monkeypatch.setattr(owner, name, counted(name, getattr(owner, name)))
     keys = [f"{{k}}{number}" for number in range(40)]
@@ -328,8 +328,8 @@ def test_a_wide_step_is_whole_if_its_holder_dies_between_two_parts(stored, monke
 def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
     for module in (slices, *OF_A_GROUP):
         monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
-    cluster, seen, with_tombstone = Sliced("tagged", 3), [], HeldKeys.with_tombstone
-    monkeypatch.setattr(HeldKeys, "with_tombstone", lambda *given: seen.append(given) or with_tombstone(*given))
+    cluster, seen, with_tombstone = Sliced("tagged", 3), [], LeasedKeys.with_tombstone
+    monkeypatch.setattr(LeasedKeys, "with_tombstone", lambda *given: seen.append(given) or with_tombstone(*given))
     holder = cluster.nodes[0]
     step = cluster.client(holder).start(says(transaction(*(f"APPEND {{k}}{number} x" for number in range(40)))))
     cluster.until(lambda: seen)

@@ -9,8 +9,9 @@ from tests.server.fake import Connection
 from tests.server.racing import Grouped, encoded, parsed
 
 from ringwise.core.config import NodeConfig
+from ringwise.core.consensus.key_queue import Ending, KeyQueue
 from ringwise.core.errors import UnknownOutcome
-from ringwise.core.updates.updates import Updates
+from ringwise.core.updates.attempt import Attempt
 
 COUNTING = "return redis.call('incr', KEYS[1])"
 LOCKING = "return redis.call('set', KEYS[1], 'v', 'nx')"
@@ -31,8 +32,8 @@ def begin(cluster, node, lines):
 
 @pytest.fixture
 def holds(monkeypatch):
-    ended, end = [], Updates.end
-    monkeypatch.setattr(Updates, "end", lambda updates, hold: (ended.append(hold), end(updates, hold)))
+    ended, end = [], KeyQueue.finish
+    monkeypatch.setattr(KeyQueue, "finish", lambda queue: (ended.append(queue), end(queue))[1])
     return ended
 
 
@@ -77,10 +78,8 @@ def test_locks_of_a_pipeline_are_agreed():
 def test_commands_with_an_unknown_outcome_do_not_run_again(monkeypatch):
     cluster = Grouped("plain")
     with monkeypatch.context() as patch:
-        end = Updates.end
-        patch.setattr(
-            Updates, "end", lambda own, hold: (setattr(hold, "failure", UnknownOutcome(2, 1)), end(own, hold))
-        )
+        end = Attempt._end
+        patch.setattr(Attempt, "_end", lambda own, ending: end(own, Ending(UnknownOutcome(2, 1), ending.written)))
         for node in cluster.nodes:
             assert [reply.split()[0] for reply in begin(cluster, node, ["INCR k"] * 3)()] == ["-UNKNOWN"] * 3
     assert cluster.ask("GET k") == "15"

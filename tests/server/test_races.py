@@ -16,8 +16,8 @@ from tests.server.serial_order import CLIENTS, Race
 
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.leases.granter import Reservations
-from ringwise.core.leases.holder import Reserving
-from ringwise.core.updates.updates import Updates
+from ringwise.core.leases.holder import Leases
+from ringwise.core.updates.attempt import Attempt
 from ringwise.server.access.rights import OF_ADMIN
 from ringwise.server.commands.table import TABLE
 from ringwise.server.http.app import App
@@ -192,11 +192,12 @@ def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update(update, r
     assert cluster.client()(f"RW.AT all {read}") == value
 
 
-def _release_before_the_write(self, turn, *records, apply=Updates.apply):
-    self.reserving.release(turn)
-    self.reserving.seal()
-    self._reservations._tell_all()
-    apply(self, turn, *records)
+def _release_before_the_write(self, *records, merge=Attempt._merge):
+    keys = self._means.keys
+    keys.leases.release(self._lease)
+    keys.leases.seal()
+    keys.reservations._tell_all()
+    merge(self, *records)
 
 
 def _own_first(self, number, *_):
@@ -206,10 +207,10 @@ def _own_first(self, number, *_):
 
 PLANTED = {
     "an owner grants a key that is held": (Reservations, "reserve", lambda *_: True),
-    "a minority is enough": (Reserving, "_choose", lambda self, *_: ([self._me], False, True, False)),
-    "owners are asked in any order": (Reserving, "_choose", _own_first),
+    "a minority is enough": (Leases, "_choose", lambda self, *_: ([self._me], False, True, False)),
+    "owners are asked in any order": (Leases, "_choose", _own_first),
     "checksums always agree": (Reservations, "checksum", lambda *_: b"the same"),
-    "the release comes before the write": (Updates, "apply", _release_before_the_write),
+    "the release comes before the write": (Attempt, "_merge", _release_before_the_write),
     "there is no release": (Reservations, "release", lambda *_: None),
 }
 

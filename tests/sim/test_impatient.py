@@ -4,7 +4,7 @@ import pytest
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
-from ringwise.core.consensus.hold import Waiting
+from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.node import Node
 from ringwise.core.replication import forward_receiver
 from ringwise.server.connection.patience import Patience

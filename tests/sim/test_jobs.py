@@ -4,7 +4,7 @@ import pytest
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
-from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.replication.receipts import Receipts
 from ringwise.sim.jobs import run_jobs
@@ -12,7 +12,7 @@ from ringwise.sim.jobs import run_jobs
 
 def a_stale_owner_goes_on_with_a_fallback_node(patch):
     patch.setattr(Fallbacks, "stands_in", lambda *_: True)
-    patch.setattr(HeldKeys, "has_regained_majority", lambda *_: False)
+    patch.setattr(LeasedKeys, "has_regained_majority", lambda *_: False)
 
 
 def no_step_has_a_receipt(patch):

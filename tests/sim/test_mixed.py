@@ -6,13 +6,13 @@ from tests.running.seeds import find_seed
 from tests.sim.planted import replace_operation, violates
 
 from ringwise.core.cluster import ring
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.leases.holder import Claim
+from ringwise.core.consensus.leased_keys import LeasedKeys
+from ringwise.core.leases.holder import Lease
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.late_writes import LateWrites
 from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
-from ringwise.core.updates.updates import Updates
+from ringwise.core.updates.attempt import Attempt
 from ringwise.server.transactions.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim import mixed, mixed_workload
@@ -34,17 +34,17 @@ def a_cache_that_missed_writes_keeps_its_keys(patch):
 
 
 def a_key_is_released_before_its_update(patch):
-    read = Updates.read
-    patch.setattr(Updates, "read", lambda self, turn: (self.reserving.release(turn), read(self, turn)))
+    take = Attempt._take_route
+    patch.setattr(Attempt, "_take_route", lambda self: (self._means.keys.leases.release(self._lease), take(self)))
 
 
 def a_step_uses_a_grant_from_before_its_arrival(patch):
-    patch.setattr(Claim, "note_arrival", lambda _self: None)
+    patch.setattr(Lease, "note_arrival", lambda _self: None)
 
 
 def an_update_has_the_stamp_of_the_clock(patch):
-    draft_of = HeldKeys.draft_of
-    patch.setattr(HeldKeys, "draft_of", lambda *given: structs.replace(draft_of(*given), stamp=0))
+    draft_of = LeasedKeys.draft_of
+    patch.setattr(LeasedKeys, "draft_of", lambda *given: structs.replace(draft_of(*given), stamp=0))
 
 
 def a_transaction_is_a_batch(patch):
@@ -52,9 +52,9 @@ def a_transaction_is_a_batch(patch):
 
 
 def a_step_trusts_its_own_copies(patch):
-    ask = HeldKeys.ask_owners
+    ask = LeasedKeys.ask_owners
     patch.setattr(
-        HeldKeys, "ask_owners", lambda self, held, **more: held.found(0, b"") if more else ask(self, held, **more)
+        LeasedKeys, "ask_owners", lambda self, held, **more: held.found(0, b"") if more else ask(self, held, **more)
     )
 
 

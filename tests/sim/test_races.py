@@ -6,12 +6,13 @@ from tests.sim.planted import violates
 
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.agreement import Agreement
-from ringwise.core.consensus.hold import Waiting
+from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.data.ballots import NO_BALLOT
+from ringwise.core.leases.holder import Lease
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import OUTBID, StepVote
-from ringwise.core.updates.updates import Updates
+from ringwise.core.updates.attempt import Attempt
 from ringwise.sim.mixed import RaceSimulation, run_races
 
 
@@ -19,14 +20,14 @@ def a_late_update_is_not_fenced(patch):
     """R22 refuses most late updates before they reach the fence, so it is taken out, too."""
     patch.setattr(Node, "note_gap", lambda *_: False)
     patch.setattr(Waiting, "is_abandoned", lambda _: False)
-    apply = Updates.apply
+    merge = Attempt._merge
 
-    def in_time(self, hold, *records):
-        hold.has_lapsed, hold.renewed_ms = False, self._now.now_ms
-        apply(self, hold, *records)
+    def in_time(self, *records):
+        self._lease.has_lapsed, self._lease.renewed_ms = False, self._means.shared.now.now_ms
+        merge(self, *records)
 
-    patch.setattr(Updates, "apply", in_time)
-    patch.setattr(Updates, "fence", Updates.end)
+    patch.setattr(Attempt, "_merge", in_time)
+    patch.setattr(Lease, "is_safe", lambda _: True)
 
 
 def a_group_needs_no_agreement(patch):
@@ -57,9 +58,9 @@ def an_owner_breaks_its_promise(patch):
 
 def pending_changes_are_not_finished(patch):
     """As with five owners, none stores the changes when it accepts them. Otherwise it would take two faults."""
-    promised, accept = Proposer.promised, Agreement.accept
+    prepare, accept = Agreement.prepare, Agreement.accept
     patch.setattr(Agreement, "accept", lambda self, changes, **_: accept(self, changes))
-    patch.setattr(Proposer, "promised", lambda self, promise: promised(self, promise._replace(pending=b"")))
+    patch.setattr(Agreement, "prepare", lambda *given, **named: prepare(*given, **named)._replace(pending=b""))
 
 
 @pytest.mark.long

@@ -291,7 +291,7 @@ class NodeMetrics(Collector):
             "ringwise_hints_handed_over_total": hints.handed_over,
             "ringwise_hints_sent_bytes_total": hints.bytes,
             "ringwise_hints_dropped_total": hints.dropped,
-            "ringwise_unreserved_turns_total": node.reserving.unreserved,
+            "ringwise_unreserved_turns_total": node.leases.unreserved,
             "ringwise_reservations_ended_early_total": node.reservations.ended_early,
             "ringwise_fallback_writes_total": node.fallbacks.writes,
             "ringwise_fallback_reads_total": node.fallbacks.reads,

@@ -23,7 +23,7 @@ def has_forgotten_phase(node: Node) -> bool:
         node.writes.open,
         node.reads.open,
         node.forwarding.open,
-        node.reserving.open,
+        node.leases.open,
         node.reads.quorum.repair.merged,
     )
     replies = (

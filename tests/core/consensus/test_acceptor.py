@@ -83,10 +83,10 @@ def test_a_set_does_not_get_the_dot_of_a_step_that_may_still_be_finished(scene):
 
 
 def test_a_look_ignores_the_late_acknowledgement_of_an_earlier_write(scene):
-    """Its hold has never had a grant if that write went on without a reservation."""
+    """Its lease has never had a grant if that write went on without a majority."""
     scene.command("hold", "a>*")
     assert scene.command("a>", "MGET {k}a {k}b") == []
-    (hold,) = scene.node("a").updates._holds.values()
-    assert hold.only_looks
-    hold.acknowledged(scene.ids["b"], 1, 1)
+    (queue,) = scene.node("a").updates.queues.by_name.values()
+    assert queue.lease.has_no_grants
+    queue.lease.note_acknowledgement(scene.ids["b"], 1, 1)
     assert scene.command("deliver") == ["a< [nil, nil]"]

@@ -69,7 +69,7 @@ def test_the_sets_do_not_wait_while_a_backup_pauses_the_transaction():
     locks = []
 
     def back_up(scene):
-        pause = scene.node("b").updates._keys.pause
+        pause = scene.node("b").step_pause
         locks.append(len(scene.node("a").lock_manager.entries))
         if len(locks) == 1:
             pause.begin(lambda: None)

@@ -7,9 +7,9 @@ from checks.late_races import RACES, lines_of
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
-from ringwise.core.consensus.fast_path import KeyAgreements
-from ringwise.core.consensus.hold import Hold
+from ringwise.core.consensus.fast_path import FastPath
 from ringwise.core.consensus.inquiry import Inquiry
+from ringwise.core.consensus.key_queue import KeyQueue
 
 PAUSE_MS = 2_000
 
@@ -47,8 +47,8 @@ def test_both_clients_get_the_replies_of_a_serial_order(race, key, late, other, 
 
 
 def only_fenced(monkeypatch):
-    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
-    monkeypatch.setattr(Hold, "must_agree", lambda _: False)
+    monkeypatch.setattr(FastPath, "promised_record", lambda *_: None)
+    monkeypatch.setattr(KeyQueue, "must_agree", lambda _: False)
 
 
 @pytest.mark.parametrize(

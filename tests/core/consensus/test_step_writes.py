@@ -4,7 +4,7 @@ import pytest
 from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene
 
-from ringwise.core.consensus.fast_path import KeyAgreements
+from ringwise.core.consensus.fast_path import FastPath
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -34,7 +34,7 @@ def test_only_the_change_is_proposed_if_the_revisions_do_not_reach_back(scene, m
     and_then = Revisions.and_then
     monkeypatch.setattr(reconciliation, "FROM_BYTES", 1000)
     monkeypatch.setattr(Revisions, "and_then", lambda _, *given: and_then(Revisions(), *given))
-    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
+    monkeypatch.setattr(FastPath, "promised_record", lambda *_: None)
     scene.command("drop", "a>*", "AcceptStep")
     scene.send("a", "LPOP k")
     scene.command("a>", "LSET k 5 y")

@@ -6,8 +6,8 @@ import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
-from ringwise.core.consensus.fast_path import KeyAgreements
-from ringwise.core.consensus.hold import Hold
+from ringwise.core.consensus.fast_path import FastPath
+from ringwise.core.consensus.key_queue import KeyQueue
 from ringwise.core.replication.reads.read_repair import ReadRepair
 
 SCRIPT = "EVAL " + quote("return redis.call('APPEND', KEYS[1], ARGV[1])") + " 1"
@@ -83,8 +83,8 @@ def test_no_read_shows_the_write_of_a_holder_that_was_overtaken(race, key):
 
 @pytest.mark.parametrize("race", RACES)
 def test_a_fence_is_not_enough(race, monkeypatch):
-    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
-    monkeypatch.setattr(Hold, "must_agree", lambda _: False)
+    monkeypatch.setattr(FastPath, "promised_record", lambda *_: None)
+    monkeypatch.setattr(KeyQueue, "must_agree", lambda _: False)
     monkeypatch.setattr(ReadRepair, "_has_old_news", lambda *_: False)  # R3 would keep some late values from the reader
     assert not (has_serial_order(race, "k", 1) and has_serial_order(race, "k", 2))
 

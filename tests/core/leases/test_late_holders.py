@@ -8,7 +8,7 @@ from tests.core.transcript import Scene, plays_as_written
 
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.agreement import Agreement
-from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.consensus.racing_sets import RacingSets
 from ringwise.core.consensus.recovery import Settling
@@ -16,6 +16,7 @@ from ringwise.core.consensus.roll_call import RollCalls
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import HINTS
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.holder import Lease
 from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers.messages import Reserve
 from ringwise.core.replication.writes.quorum import WriteQuorum
@@ -23,8 +24,8 @@ from ringwise.core.updates.updates import Updates
 from ringwise.server.execute.group_read import _Reader
 
 
-def ignore_pending(self, promise, promised=Proposer.promised):
-    promised(self, promise._replace(pending=b""))
+def ignore_pending(*given, prepare=Agreement.prepare, **named):
+    return prepare(*given, **named)._replace(pending=b"")
 
 
 def end_at_once(self, call, end_if_over=RollCalls._end_if_over):
@@ -47,9 +48,9 @@ def forget_at_once(_self, _name, group, _notices):
 
 
 PLANTED = {
-    "no fence": ("reservations/holder_is_late", Updates, "fence", Updates.end),
+    "no fence": ("reservations/holder_is_late", Lease, "is_safe", lambda _: True),
     "every owner vouches": ("reservations/holder_is_late", Reservations, "vouch", lambda *_: True),
-    "updates have the time of the clock": ("reservations/set_overlaps_an_update", HeldKeys, "_stamp", lambda *_: 0),
+    "updates have the time of the clock": ("reservations/set_overlaps_an_update", LeasedKeys, "_stamp", lambda *_: 0),
     "no roll call": ("reservations/update_after_a_distant_write", RollCalls, "join", lambda *_: None),
     "an owner is present at once": ("reservations/roll_call_waits_for_a_set", RollCalls, "_end_if_over", end_at_once),
     "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),
@@ -68,7 +69,7 @@ PLANTED = {
     "a look ignores an open step": ("steps/look_meets_an_open_step", StepAcceptor, "_look", calm_look),
     "a read sees a later expiry": ("steps/key_expires_during_a_read", _Reader, "_has_just_expired", lambda *_: False),
     "no agreement": ("steps/next_holder_finishes", Proposer, "_needs_promise", lambda *_, **__: False),
-    "pending changes are ignored": ("steps/next_holder_finishes", Proposer, "promised", ignore_pending),
+    "pending changes are ignored": ("steps/next_holder_finishes", Agreement, "prepare", ignore_pending),
     "a reader has no doubt": (
         "steps/reader_has_not_seen_it",
         Agreement,

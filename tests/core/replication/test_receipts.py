@@ -11,7 +11,7 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import encoded
 
-from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.chosen import Writer
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of
 from ringwise.core.errors import UnknownOutcome
@@ -145,14 +145,14 @@ def test_a_first_try_that_comes_last_finds_the_receipt_at_either_owner(lacking, 
 
 
 def test_a_step_whose_receipt_is_not_stored_stays_pending_and_is_finished(monkeypatch):
-    queue, store_chosen = Queue("RPUSH k x y"), HeldKeys.store_chosen
+    queue, store_chosen = Queue("RPUSH k x y"), Writer.store
 
-    def fail_receipt(keys, held, *rest):
-        if is_internal_key(key_of(held.rkey)):
-            return held.failed(0, UnknownOutcome(2, 1))
-        return store_chosen(keys, held, *rest)
+    def fail_receipt(writer, change):
+        if is_internal_key(key_of(change.row_key)):
+            return change.failed(0, UnknownOutcome(2, 1))
+        return store_chosen(writer, change)
 
-    monkeypatch.setattr(HeldKeys, "store_chosen", fail_receipt)
+    monkeypatch.setattr(Writer, "store", fail_receipt)
     assert queue.command("d>", "RPOP k") + queue.command("c>", LIST) == ["d< y", "c< [x]"]
     assert receipts_at(queue, "a")
 

@@ -1,13 +1,13 @@
-"""The holder's part in the agreement on the steps of a group (R12). The owners' part is in acceptor.py.
+"""The leaseholder's part in the agreement on the steps of one group (R12). The owners' part is in acceptor.py.
 
     prepare: a majority promises a ballot, compares the keys that the steps have used, and tells what is pending
         ─▶ accept: a majority logs the changes, so they are *chosen* ─▶ ordinary records on a majority ─▶ settled
 
-Nothing here depends on the reservation, which only keeps two holders from disturbing each other. With three owners, the holder
+Nothing here depends on the lease, which only keeps two proposers from disturbing each other. With three owners, the proposer
 logs first. So the other owner knows that the changes are chosen, and stores them at once.
 
-Steps that change nothing first *look*: a prepare without a ballot. It leaves no trace, and disturbs nobody. It is enough if a
-majority has the same records, and no open step. tests/core/leases/test_late_holder_model.py checks these rules.
+Steps that change nothing begin with a *read-only check*: a prepare without a ballot. It leaves no trace, and disturbs nobody.
+It is enough if a majority has the same records, and no open step. tests/core/leases/test_late_holder_model.py checks these rules.
 """
 
 from __future__ import annotations
@@ -15,398 +15,301 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from enum import Enum
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.consensus.acceptor import StepAcceptor
-from ringwise.core.consensus.hold import PROMISE, Hold
+from ringwise.core.consensus.key_queue import PROMISE, KeyQueue
+from ringwise.core.consensus.rounds import Round, Rounds
 from ringwise.core.consensus.vote_table import other_scope
-from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.consistency import MAJORITY
 from ringwise.core.data.ballots import NO_BALLOT
-from ringwise.core.data.collections import deltas
-from ringwise.core.data.collections.collection_sync import has_all, is_stub
-from ringwise.core.data.keys import BUCKET_BYTES, key_of
-from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import is_linearizable, refuses
-from ringwise.core.data.merging.validation import is_state, is_state_or_delta
-from ringwise.core.data.record import head_of
-from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
-from ringwise.core.leases.poll import Poll, Polls
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
+from ringwise.core.fibers import Future, wait
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.local.step_rows import as_late_write, with_change
-from ringwise.core.operations.group import Drafts, OutOfReach
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import (
-    AcceptStep,
-    Answer,
-    NodeId,
-    PrepareStep,
-    SettledStep,
-    StepVote,
-    WriteReply,
-    encode,
-)
-from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.slices import paced
-from ringwise.core.transfer.staged_copies import StagedCopies
+from ringwise.core.peers.messages import AcceptStep, NodeId, PrepareStep, SettledStep, StepVote
 
-Phase = Enum("Phase", "NEW LOOKING PREPARING PROMISED ACCEPTING CHOSEN ENDED")
-NEW, LOOKING, PREPARING, PROMISED, ACCEPTING, CHOSEN, ENDED = Phase  # faster than the attributes
+Phase = Enum("Phase", "NEW CHECKING PREPARING PROMISED ACCEPTING CHOSEN ENDED")
+NEW, CHECKING, PREPARING, PROMISED, ACCEPTING, CHOSEN, ENDED = Phase  # These are faster than the attributes.
+
+_Head: TypeAlias = tuple[int, int, int, int, bytes, bytes, bool]  # A prepare and an accept begin with these fields.
+
+
+class LeaseLost(Busy):
+    """The steps need another lease. Nothing has happened, and no client hears of it."""
 
 
 class Promise(NamedTuple):
     """What a majority has told."""
 
-    pending: bytes  # changes that have to be finished before any other step
-    unread: Container[int]  # the positions of the keys for which the checksums were no read
-    is_crossed: bool  # a step of this data centre is open in the other lane
-
-
-class Proposer(Protocol):
-    """Gets one of these calls for each `prepare` and `accept` (proposer.py)."""
-
-    def promised(self, promise: Promise) -> None: ...
-
-    def chosen(self, stored_at: NodeId) -> None:
-        """`stored_at`: an owner that has the changes as ordinary records already, or b""."""
-
-    def not_agreed(self, failure: Failure | None) -> None:
-        """None: nothing has happened, and the steps can begin again."""
-
-
-class Unmerged(NamedTuple):
-    """Pending changes that are not in the drafts, by row key."""
-
-    late: dict[bytes, bytes]  # their keys have become linearizable since (V10)
-    lacking: dict[bytes, bytes]  # the stubs of copies that this node has not staged (V11)
-    passed: set[bytes]  # these are in the drafts, but have not seen the value that their key has
-
-
-def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
-    """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. It may pause."""
-    chunk, unmerged = decode_chunk(changes), Unmerged({}, {}, set())
-    for rkey, sent in paced(zip(chunk.rkeys, chunk.records, strict=True)):
-        if not sent:  # it names the decision on an intent (R17)
-            continue
-        change = (is_stub(sent) and staged.resolve(rkey, sent)) or sent
-        try:
-            draft = drafts.open(key_of(rkey), False)
-        except OutOfReach:
-            draft = None
-        if evicted_upto and draft is not None and not draft.record and _is_evictable(change, evicted_upto):
-            continue
-        if draft is not None and not refuses(draft.record, change):
-            if _has_passed(change, draft.record):
-                unmerged.passed.add(rkey)
-            draft.record = with_change(draft.record, change)
-            if is_stub(change) and not has_all(draft.record, change):
-                unmerged.lacking[rkey] = change
-        elif is_stub(change) and not staged.has_result(rkey, change):
-            unmerged.lacking[rkey] = change
-        elif state := as_late_write(change):
-            unmerged.late[rkey] = state
-    return unmerged
-
-
-def _is_evictable(change: bytes, upto: int) -> bool:
-    return is_state(change) and not is_linearizable(change) and versions.max_stamp(change) <= upto
-
-
-def _has_passed(change: bytes, record: bytes) -> bool:
-    if deltas.is_delta(change) and versions.is_hidden(record, record):  # an earlier race has left that value
-        return False
-    if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:
-        return False
-    return not (versions.seen_dots(change).has(*value.dot) or versions.has_seen_all(record, change))
-
-
-class Voting(Poll):
-    """Counts the votes on a prepare or an accept."""
-
-    is_outbid = False
-    stored_at = b""  # an owner that has stored the changes as ordinary records
-
-    def __init__(self, polls: Polls, slot: int, level: Level, acceptor: StepAcceptor) -> None:
-        super().__init__(polls, slot, level)
-        self._acceptor, self._topology = acceptor, polls.topology
-        self.votes: list[StepVote] = []
-
-    def answer(self, link: Link, message: Answer) -> None:
-        if not isinstance(message, StepVote):
-            if isinstance(message, WriteReply) and not (message.positions or message.refused or message.hidden):
-                self.stored_at = link.peer
-            return
-        self._peers.answered(link.peer, self.id)
-        if message.refused:
-            sync_topology(self._peers, self._topology, link, {message.refused})
-        if message.refused == messages.BEHIND and self.is_open:  # it has got the topology now
-            if not self._peers.ask(link.peer, self, self.frame):
-                self.lost(link.peer)
-        elif message.refused != messages.STALE:  # else this node is about to get it
-            self.count(link.peer, message)
-
-    def count(self, owner: NodeId, vote: StepVote) -> None:
-        if vote.refused == messages.OUTBID:
-            self.is_outbid = True
-            self._acceptor.note_ballot(vote.ballot)
-        elif not vote.refused:
-            self.votes.append(vote)
-            for rkey, record in vote.passed:
-                self._acceptor.reservations.note_set_elsewhere(rkey, record)
-        self.note(owner, not vote.refused)
-
-
-class _Round(Voting):
-    """A prepare or an accept, under one topology."""
-
-    question: PrepareStep | AcceptStep
-
-    def __init__(self, agreement: Agreement, ballot: bytes) -> None:
-        hold = agreement.hold
-        super().__init__(agreement.polls, hold.slot, hold.level, agreement.acceptor)
-        self._agreement = agreement
-        self.head = self.id, self._topology.epoch, hold.slot, agreement.scope, hold.rkey, ballot, hold.keeps
-
-    def send(self) -> None:
-        self.frame = encode(self.question)
-        if not (isinstance(self.question, AcceptStep) and self.question.is_chosen):  # that is answered as a write, too
-            self.shared = self.question
-        self.ask(self._agreement.hold.owners)
-
-    def check(self, is_slow: bool, is_late: bool) -> None:
-        """A slow look gives way to a reservation, which learns to avoid the slow owner."""
-        agreement = self._agreement
-        if self.is_open and (agreement.has_moved(self.question.epoch) or (is_slow and agreement.hold.only_looks)):
-            self.close()
-            agreement.moved(self)
-        elif self.frame or is_late:  # else it waits for this node's own log
-            super().check(is_slow, is_late)
-
-    def end(self, is_won: bool) -> None:
-        self._agreement.ended(self, is_won)
+    pending: bytes  # These changes have to be finished before any other step.
+    unread: Container[int]  # For the keys at these positions, the checksums were no read.
+    is_crossed: bool  # A step of this data centre is open in the other lane.
 
 
 class Agreement:
-    """One ballot, for the steps that share a reservation. `scope` chooses the lane."""
+    """One ballot, for the running steps of a queue. `scope` chooses the lane.
 
-    def __init__(
-        self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, hold: Hold, scope: int, proposer: Proposer
-    ) -> None:
-        self.polls, self.acceptor, self.hold, self._shared, self._proposer = polls, acceptor, hold, shared, proposer
-        self._me, self._ballot, self.scope, self.phase = shared.peers.me, NO_BALLOT, scope, NEW
-        self._other_settled = acceptor.settled(hold.rkey, other_scope(scope))
-        # An earlier holder may have left changes at another owner. Unless a step is accepted, they can take effect later.
+    `check`, `prepare` and `accept` wait on a fiber. They raise LeaseLost if the steps can begin again, or another Failure.
+    """
+
+    def __init__(self, shared: SharedState, rounds: Rounds, queue: KeyQueue, scope: int) -> None:
+        self._shared = shared
+        self._rounds = rounds
+        self._acceptor = rounds.acceptor
+        self._queue = queue
+        self._lease = queue.lease
+        self._me = shared.peers.me
+        self._ballot = NO_BALLOT
+        self.scope = scope
+        self.phase = NEW
+        self._other_settled = rounds.acceptor.settled(queue.row_key, other_scope(scope))
+        # An earlier proposer may have left changes at another owner. Unless a step is accepted, they can take effect later.
         self.has_doubt = False
-        self.may_accept = False  # a majority has logged its promise
-        self.may_change = False  # and that a step is open
-        self._is_clear = False  # a majority has promised, and had nothing pending
-        self._pending_ballot = NO_BALLOT  # of the changes that the last prepare has found
-        self._comparers: set[NodeId] = set()  # the owners that have answered each prepare
-        self._writers: Sequence[NodeId] = ()  # of the slot, when this node accepted the changes
-        self._is_sent = False  # an owner may have accepted the changes
+        self.may_accept = False  # A majority has logged its promise.
+        self.may_change = False  # It has also logged that a step is open.
+        self._is_clear = False  # A majority has promised, and had nothing pending.
+        self._pending_ballot = NO_BALLOT  # The last prepare has found changes with this one.
+        self._comparers: set[NodeId] = set()  # These owners have answered each prepare.
+        self._writers: Sequence[NodeId] = ()  # These stored the slot when this node accepted the changes.
+        self._is_sent = False  # An owner may have accepted the changes.
 
     @property
-    def is_look(self) -> bool:
-        return self.phase is LOOKING
+    def is_check(self) -> bool:
+        return self.phase is CHECKING
 
-    def look(self, rkeys: list[bytes], checksums: list[bytes]) -> None:
-        """In the place of the first `prepare`. Nothing can follow it."""
-        assert self.phase is NEW, "a look has no ballot"
-        self.phase = LOOKING
-        self.acceptor.looking.add(self.hold.rkey)
-        self.prepare(rkeys, checksums, only_reads=True)
+    # -- promise
 
-    def prepare(self, rkeys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b"") -> None:
-        """It may be repeated, with other keys. `promised_by`: an owner that has answered it with its grant."""
-        acceptor, hold = self.acceptor, self.hold
-        if not acceptor.is_loaded:
-            acceptor.when_loaded(partial(self.prepare, rkeys, checksums, only_reads))
-            return
+    def check(self, row_keys: list[bytes], checksums: list[bytes]) -> Promise:
+        """Makes a read-only check in the place of the first `prepare`. Nothing can follow it."""
+        assert self.phase is NEW, "a read-only check has no ballot"
+        self.phase = CHECKING
+        self._acceptor.looking.add(self._queue.row_key)
+        self._wait_for_old_votes()
+        round_, question = self._ask_for_promises(row_keys, checksums, True, b"")
+        own = self._acceptor.votes_on(self._queue.row_key, self.scope)  # It counts as it is now; see `prepare`.
+        votes = _agreeing(round_)
+        newest = max([own.accepted if own else NO_BALLOT, *(vote.ballot for vote in votes)])
+        if any(vote.has_doubt for vote in votes) or not self._is_read(round_, question, newest):
+            raise LeaseLost
+        if any(vote.differing for vote in votes):
+            self._queue.require_again(PROMISE)
+            raise LeaseLost
+        return Promise(b"", (), False)
+
+    def prepare(
+        self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b""
+    ) -> Promise:
+        """Has a majority promise the ballot, and compare these keys. It may be repeated with other keys.
+
+        `promised_by` is an owner that has answered the same question with its grant.
+
+        All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it heard,
+        and another after it forgot. So this node's own state counts as it is now, and changes count as pending only if a second
+        prepare finds them.
+        """
+        assert self.phase in (NEW, PREPARING, PROMISED), "after an accept, a ballot reads nothing"
+        if self._wait_for_old_votes():
+            promised_by = b""
         if self.phase is NEW:
-            self.phase, self._ballot = PREPARING, hold.take_ballot() or acceptor.new_ballot()
-        elif self.phase is not LOOKING:
-            assert self.phase in (PREPARING, PROMISED), "after an accept, a ballot reads nothing"
-            self.phase = PREPARING
-        poll, settled = _Round(self, self._ballot), acceptor.settled(hold.rkey, self.scope)
-        is_synced = hold.level.synced
-        poll.question = PrepareStep(*poll.head, settled, rkeys, checksums, only_reads, is_synced)
-        if not hold.owners and not self.is_majority_up(self.scope):
-            poll.close()
-            self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), 1))
-            return
-        own = acceptor.vote(self._me, PrepareStep(*poll.head, settled, rkeys, [], only_reads, is_synced))
+            self._ballot = self._lease.take_ballot() or self._acceptor.new_ballot()
+        self.phase = PREPARING
+        round_, question = self._ask_for_promises(row_keys, checksums, only_reads, promised_by)
+        newest = self._newest_vote(round_)
+        if newest.changes and newest.ballot != self._pending_ballot:
+            self._pending_ballot = newest.ballot
+            return self.prepare(row_keys, checksums, only_reads=False)
+        is_logged, crossing, differing = True, NO_BALLOT, set[int]()
+        for vote in _agreeing(round_):
+            is_logged = is_logged and vote.is_logged
+            crossing = max(crossing, vote.crossing)
+            differing.update(vote.differing)
+        self.phase = PROMISED
+        self._is_clear = not newest.changes
+        self.may_accept = is_logged
+        self.may_change |= not only_reads
+        self._comparers = {*round_.agreed} & (self._comparers or {*round_.agreed})
+        self._acceptor.note_ballot(crossing)
+        unread = differing if self._is_read(round_, question, newest.ballot) else range(len(row_keys))
+        return Promise(newest.changes, unread, crossing > self._other_settled)
+
+    def _wait_for_old_votes(self) -> bool:
+        """Waits until this node has loaded the votes from before its start. Returns whether it has had to wait."""
+        if self._acceptor.is_loaded:
+            return False
+        wait(self._acceptor.when_loaded)
+        return True
+
+    def _ask_for_promises(
+        self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId
+    ) -> tuple[Round, PrepareStep]:
+        """Returns a round that a majority has answered, and its question.
+
+        A check without grants asks no further owner. If it fails, the steps get a lease, which learns to avoid a slow owner.
+        """
+        acceptor, lease = self._acceptor, self._lease
+        ended = Future()
+        round_, head = self._new_round(ended, has_fixed_voters=lease.has_no_grants)
+        if not lease.owners and not self.is_majority_up(self.scope):
+            round_.close()
+            raise QuorumNotReached(round_.replicas.needed(MAJORITY), 1)
+        settled = acceptor.settled(lease.row_key, self.scope)
+        is_synced = lease.level.synced
+        question = PrepareStep(*head, settled, row_keys, checksums, only_reads, is_synced)
+        own = acceptor.vote(self._me, PrepareStep(*head, settled, row_keys, [], only_reads, is_synced))
         if promised_by:
-            poll.count(promised_by, StepVote(poll.id))
-        poll.send()
-        acceptor.tell(own, partial(poll.count, self._me), only_reads, is_synced)
+            round_.count(promised_by, StepVote(round_.id))
+        round_.send(question, lease.owners)
+        acceptor.tell(own, partial(round_.count, self._me), only_reads, is_synced)
+        ended.get()
+        if not round_.is_won:
+            raise LeaseLost if lease.has_no_grants else self._failure_of(round_)
+        return round_, question
 
-    def _replicas(self, scope: int) -> Replicas:
-        topology = self._shared.topology
-        return topology.in_scope(topology.owner_set[self.hold.slot], scope)
+    def _newest_vote(self, round_: Round) -> StepVote:
+        """Returns the vote with the last accepted ballot, and notes any doubt. Of equal ones, a settled one counts."""
+        if (own := self._acceptor.votes_on(self._queue.row_key, self.scope)) is None:
+            raise LeaseLost
+        newest = StepVote(0, 0, own.accepted, own.changes)
+        for vote in _agreeing(round_):
+            if vote.ballot > newest.ballot or (vote.ballot == newest.ballot and not vote.changes):
+                newest = vote
+            self.has_doubt |= vote.has_doubt
+        return newest
 
-    def is_majority_up(self, scope: int) -> bool:
-        replicas = self._replicas(scope)
-        return replicas.is_majority([self._me, *self._shared.peers.up(replicas.writers)])
+    def _is_read(self, round_: Round, question: PrepareStep, newest: bytes) -> bool:
+        """Returns whether equal checksums in this round are a read at the level of the steps.
 
-    def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
-        """`may_be_stored`: the other owners have the records from which the changes were made."""
-        assert self.phase in (PROMISED, ACCEPTING), "only a majority of promises allows an accept"
-        self.phase, hold, poll = ACCEPTING, self.hold, _Round(self, self._ballot)
-        is_chosen = may_be_stored and self._is_any_other_enough(poll.replicas)
-        # R7: the step that it finishes or drops may be a linearizable one.
-        is_synced = hold.level.synced or self.has_doubt
-        poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, self.has_doubt, is_synced)
-        if not self._shared.topology.stores(self._me, hold.slot):
-            poll.send()
-            poll.note(self._me, None)
-            return
-        self._writers = poll.replicas.writers
-        own = self.acceptor.vote(self._me, poll.question)
-        if own.refused:
-            poll.close()
-            self._refused(poll, own)
-            return
-        self._is_sent |= bool(changes)
-        self.acceptor.tell(own, partial(self._logged, poll), False, is_synced)
+        An owner may have compared its records just before it got a step that was not yet settled when this node asked.
+        """
+        replicas = round_.replicas
+        is_enough = replicas.votes(round_.agreed, reading=True) >= replicas.needed(self._lease.level.r)
+        return is_enough and newest <= question.settled and not replicas.moves
+
+    # -- accept
+
+    def accept(self, changes: bytes, may_be_stored: bool = False) -> NodeId:
+        """Has a majority accept the changes. Returns an owner that has stored them as ordinary records, or b"".
+
+        `may_be_stored` says that the other owners have the records from which the changes were made.
+        """
+        assert self.phase is PROMISED, "only a majority of promises allows an accept"
+        self.phase = ACCEPTING
+        round_ = self._ask_to_accept(changes, may_be_stored)
+        while round_.has_moved and self._may_ask_new_owners():
+            round_ = self._ask_to_accept(changes, may_be_stored=False)
+        if not round_.is_won or self._is_flushed:  # T5: a reader may have seen the changes before the flush.
+            raise self._failure_of(round_)
+        self.phase = CHOSEN
+        return round_.stored_at if round_.stored_at in self._comparers else b""
+
+    def _ask_to_accept(self, changes: bytes, may_be_stored: bool) -> Round:
+        """Logs this node's own vote, asks the others, and returns the round when it has ended."""
+        lease, shared = self._lease, self._shared
+        ended = Future()
+        round_, head = self._new_round(ended)
+        is_chosen = may_be_stored and self._is_any_other_enough(round_.replicas)
+        is_synced = lease.level.synced or self.has_doubt  # R7: the step that it finishes or drops may be linearizable.
+        question = AcceptStep(*head, shared.clock.last, changes, is_chosen, self.has_doubt, is_synced)
+
+        def send(own: StepVote) -> None:
+            if round_.is_open and own.refused:
+                round_.close()
+                ended.set(_unknown(round_))
+            elif round_.is_open:
+                round_.send(question, lease.owners)
+                round_.count(self._me, own)
+
+        if shared.topology.stores(self._me, lease.slot):
+            self._acceptor.tell(self._accept_here(round_, question), send, False, is_synced)
+        else:
+            round_.send(question, lease.owners)
+            round_.note(self._me, None)
+        ended.get()
+        return round_
+
+    def _accept_here(self, round_: Round, question: AcceptStep) -> StepVote:
+        """Returns this node's own vote. If this node refuses, it raises a Failure, and no other owner is asked."""
+        self._writers = round_.replicas.writers
+        own = self._acceptor.vote(self._me, question)
+        if not own.refused:
+            self._is_sent |= bool(question.changes)
+            return own
+        round_.close()
+        if self._is_sent:
+            raise _unknown(round_)
+        if own.refused == messages.NOT_WRITING:
+            raise WritesStopped(self._shared.store.failure or "the memtable is full; try again")
+        raise LeaseLost
 
     def _is_any_other_enough(self, replicas: Replicas) -> bool:
-        """For a majority with this node."""
+        """Returns whether this node is a majority with each one of the other owners."""
         if not replicas.special:
             return len(replicas.owners) <= 3 and self._me in replicas.owners
         others = [owner for owner in replicas.writers if owner != self._me and replicas.has_vote(owner)]
         return all(replicas.is_majority((self._me, owner)) for owner in others)
 
-    def _refused(self, poll: _Round, own: StepVote) -> None:
-        """By this node. So no other one is asked."""
+    def _may_ask_new_owners(self) -> bool:
+        """Returns whether the present owners of a moved slot may be asked to accept the same changes (T4).
+
+        They have the votes of the earlier ones (recovery.py). But no other node knows of all ballots that were forgotten.
+        """
+        topology = self._shared.topology
+        writers = topology.sets[topology.owner_set[self._queue.slot]].writers
+        return self._is_sent and not self._is_flushed and (self._me in writers or {*writers} <= {*self._writers})
+
+    # -- settle
+
+    def end(self, is_stored: bool) -> None:
+        """Settles the ballot if it has left nothing open. `is_stored` says that a majority has stored what was accepted."""
+        phase, self.phase = self.phase, ENDED
+        assert phase is not ENDED
+        queue = self._queue
+        if phase is CHECKING:
+            self._acceptor.looking.discard(queue.row_key)
+            return
+        is_untouched = self._is_clear and not self._is_sent
+        is_settled = (is_stored and self.may_accept) if self.has_doubt else (is_stored or is_untouched)
+        if is_settled and not self._is_flushed:
+            replicas = self._replicas(self.scope)
+            nearby = [each for each in replicas.writers if each not in replicas.distant]
+            step = SettledStep(queue.row_key, queue.slot, self.scope, self._ballot)
+            self._rounds.settle(step, nearby, at_release=self._lease.keeps)  # The next prepare tells it, too.
+
+    # -- what all phases use
+
+    def _new_round(self, ended: Future, has_fixed_voters: bool = False) -> tuple[Round, _Head]:
+        lease = self._lease
+        epoch = self._shared.topology.epoch
+        round_ = Round(self._rounds, lease.row_key, (lease.slot,), epoch, lease.level, ended.set, has_fixed_voters)
+        return round_, (round_.id, epoch, lease.slot, self.scope, lease.row_key, self._ballot, lease.keeps)
+
+    def _failure_of(self, round_: Round) -> Failure:
+        """Returns the failure of the steps after a round that was of no use."""
         if self._is_sent:
-            self._unknown(poll)
-        elif own.refused == messages.NOT_WRITING:
-            self._proposer.not_agreed(WritesStopped(self._shared.store.failure or "the memtable is full; try again"))
-        else:
-            self._proposer.not_agreed(None)
+            return _unknown(round_)
+        is_outbid = any(vote.refused == messages.OUTBID for vote in round_.votes.values())
+        if round_.has_moved or self._is_flushed or is_outbid or None in round_.answers.values():
+            return LeaseLost()
+        return QuorumNotReached(round_.replicas.needed(MAJORITY), len(round_.agreed))
 
-    def _logged(self, poll: _Round, own: StepVote) -> None:
-        if poll.is_open and own.refused:
-            poll.close()
-            self._unknown(poll)
-        elif poll.is_open:
-            poll.send()
-            poll.count(self._me, own)
+    def _replicas(self, scope: int) -> Replicas:
+        topology = self._shared.topology
+        return topology.in_scope(topology.owner_set[self._queue.slot], scope)
 
-    def _unknown(self, poll: _Round) -> None:
-        self._proposer.not_agreed(UnknownOutcome(poll.replicas.needed(MAJORITY), len(poll.agreed), WHOLE_OR_NOT))
-
-    def has_moved(self, epoch: int) -> bool:
-        return self._shared.topology.changed[self.hold.slot] > epoch or self._is_flushed
+    def is_majority_up(self, scope: int) -> bool:
+        replicas = self._replicas(scope)
+        return replicas.is_majority([self._me, *self._shared.peers.up(replicas.writers)])
 
     @property
     def _is_flushed(self) -> bool:
-        return self.hold.rkey[:BUCKET_BYTES] not in self._shared.buckets.live
+        return self._queue.row_key[:BUCKET_BYTES] not in self._shared.buckets.live
 
-    def moved(self, poll: _Round) -> None:
-        """T4: the present owners are asked to accept the same. They have the votes of the earlier ones (recovery.py)."""
-        topology = self._shared.topology
-        writers = topology.sets[topology.owner_set[self.hold.slot]].writers
-        if not isinstance(poll.question, AcceptStep) or not self._is_sent:
-            self._proposer.not_agreed(None)
-        elif not self._is_flushed and (self._me in writers or {*writers} <= {*self._writers}):
-            # No other node knows of all ballots that were forgotten.
-            self.accept(poll.question.changes)
-        else:
-            self._unknown(poll)
 
-    def ended(self, poll: _Round, is_won: bool) -> None:
-        if is_won and isinstance(poll.question, PrepareStep):
-            (self._looked if self.is_look else self._promised)(poll, poll.question)
-        elif self._is_flushed and self._is_sent:  # T5: a reader may have seen the changes before the flush
-            self._unknown(poll)
-        elif self._is_flushed:
-            self._proposer.not_agreed(None)
-        elif is_won:
-            assert self.phase is ACCEPTING, "changes are chosen once"
-            self.phase = CHOSEN
-            self._proposer.chosen(poll.stored_at if poll.stored_at in self._comparers else b"")
-        elif self._is_sent:
-            self._unknown(poll)
-        elif poll.is_outbid or None in poll.answers.values():
-            self._proposer.not_agreed(None)
-        else:
-            self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), len(poll.agreed)))
+def _agreeing(round_: Round) -> list[StepVote]:
+    return [vote for vote in round_.votes.values() if not vote.refused]
 
-    def _looked(self, poll: _Round, question: PrepareStep) -> None:
-        """As in `_promised`, this node's own state counts as it is now."""
-        own = self.acceptor.votes_on(self.hold.rkey, self.scope)
-        newest, has_doubt, differs = own.accepted if own else NO_BALLOT, False, False
-        for vote in poll.votes:
-            if vote.ballot > newest:
-                newest = vote.ballot
-            has_doubt, differs = has_doubt or vote.has_doubt, differs or bool(vote.differing)
-        if has_doubt or not self._is_read(poll, question, newest):
-            self._proposer.not_agreed(None)
-        elif differs:
-            self.hold.require(PROMISE)
-            self._proposer.not_agreed(None)
-        else:
-            self._proposer.promised(Promise(b"", (), False))
 
-    def _is_read(self, poll: _Round, question: PrepareStep, newest: bytes) -> bool:
-        """An owner may have compared its records just before it got a step that was not yet settled when this node asked."""
-        replicas = poll.replicas
-        is_enough = replicas.votes(poll.agreed, reading=True) >= replicas.needed(self.hold.level.r)
-        return is_enough and newest <= question.settled and not replicas.moves
-
-    def _promised(self, poll: _Round, question: PrepareStep) -> None:
-        """All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it
-        heard, and another after it forgot. So this node's own state counts as it is now, and changes count as pending only if a
-        second prepare finds them."""
-        own = self.acceptor.votes_on(self.hold.rkey, self.scope)
-        if own is None:
-            self._proposer.not_agreed(None)
-            return
-        newest, is_logged, crossing, differing = StepVote(0, 0, own.accepted, own.changes), True, NO_BALLOT, set[int]()
-        for vote in poll.votes:
-            if vote.ballot > newest.ballot or (vote.ballot == newest.ballot and not vote.changes):
-                newest = vote
-            self.has_doubt |= vote.has_doubt
-            is_logged, crossing = is_logged and vote.is_logged, max(crossing, vote.crossing)
-            differing.update(vote.differing)
-        if newest.changes and newest.ballot != self._pending_ballot:
-            self._pending_ballot = newest.ballot
-            self.prepare(question.rkeys, question.checksums, only_reads=False)
-            return
-        assert self.phase is PREPARING
-        self.phase, self._is_clear, self.may_accept = PROMISED, not newest.changes, is_logged
-        self.may_change |= not question.only_reads
-        self._comparers = {*poll.agreed} & (self._comparers or {*poll.agreed})
-        if self._is_read(poll, question, newest.ballot):
-            unread: Container[int] = differing
-        else:
-            unread = range(len(question.rkeys))
-        self.acceptor.note_ballot(crossing)
-        self._proposer.promised(Promise(newest.changes, unread, crossing > self._other_settled))
-
-    def end(self, is_stored: bool) -> None:
-        """Tells the owners if nothing is left open. `is_stored`: a majority has all that was accepted, as ordinary records."""
-        phase, self.phase = self.phase, ENDED
-        assert phase is not ENDED
-        if phase is LOOKING:
-            self.acceptor.looking.discard(self.hold.rkey)
-            return
-        has_ended = (
-            is_stored and self.may_accept if self.has_doubt else is_stored or (self._is_clear and not self._is_sent)
-        )
-        if not has_ended or self._is_flushed:
-            return
-        hold = self.hold
-        step = SettledStep(hold.rkey, hold.slot, self.scope, self._ballot)
-        self.acceptor.settle(*step)
-        replicas = self._replicas(self.scope)
-        tell = partial(
-            hold.reserving.tell_settled, step, [each for each in replicas.writers if each not in replicas.distant]
-        )
-        if hold.keeps:  # its next prepare tells it, too
-            hold.reserving.before_release[hold.rkey] = tell
-        else:
-            tell()
+def _unknown(round_: Round) -> UnknownOutcome:
+    return UnknownOutcome(round_.replicas.needed(MAJORITY), len(round_.agreed), WHOLE_OR_NOT)

@@ -1,10 +1,10 @@
-"""The short cut of the agreement (R12) for steps on one key, while nothing is in doubt. It takes two round trips.
+"""The fast path of the agreement (R12), for steps on one key while nothing is in doubt. It takes two round trips, and no fiber.
 
     the grant brings a promise and a checksum ─▶ the steps run ─▶ this node accepts the change ─▶ so does the other owner,
         which stores it at once ─▶ this node stores it, and sends it to the third one ─▶ settled, with the release
 
 The ballots, votes and rows are those of agreement.py. So whatever is unusual goes to proposer.py before anything is proposed,
-and the next holder finishes or drops a step that was cut short. The accepts of a turn share their frames.
+and the next leaseholder finishes or drops a step that was cut short. The accepts of a turn share their rounds (rounds.py).
 
 The receipt of a lone step (R19) is a second row of its change. The promise tells that the other owner has no such receipt yet.
 
@@ -15,18 +15,18 @@ between. So two equal checksums are a read. tests/core/leases/test_late_holder_m
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 from msgspec import Struct
 
-from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.agreement import Voting
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Undecided
+from ringwise.core.consensus.chosen import Change, Writer
+from ringwise.core.consensus.key_queue import AGAIN, DONE, End, Ending, KeyQueue, Undecided
+from ringwise.core.consensus.leased_keys import LeasedKeys
+from ringwise.core.consensus.rounds import Round
 from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
 from ringwise.core.consensus.step_records import CHANGE_BYTES_MAX, small_row
-from ringwise.core.consistency import EVERYWHERE, MAJORITY, Level, without_fallbacks
+from ringwise.core.consistency import EVERYWHERE, MAJORITY, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.record import CHECKSUM, size_of
@@ -39,268 +39,253 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.peers.chunks import Row, encode_chunk
-from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep, encode
+from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep
+from ringwise.core.sink import Sink
 
 FRAME_STEPS_MAX = 250
 
 
-class KeyAgreements(NodeProtocol):
-    """Of the holds on this node."""
+class _Proposal(Struct, Sink, eq=False):
+    """The change that the running steps of a queue have made. As a sink, it hears only that its write would be refused."""
 
-    def __init__(self, shared: SharedState, holds: Holds, keys: HeldKeys, short_cut: ShortCut) -> None:
+    queue: KeyQueue
+    prepare: Prepare
+    then: End
+    writer: Writer
+    change: Change
+    receipt: Change | None = None
+    written: bytes = b""  # This is as in `Ending`.
+    is_chosen: bool = False
+    has_third_vote: bool = False  # The third owner was asked for one, at least.
+
+    def begin_again(self) -> None:
+        self.then(AGAIN)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.then(Ending(error))
+
+
+class FastPath(NodeProtocol):
+    def __init__(self, shared: SharedState, keys: LeasedKeys, short_cut: ShortCut) -> None:
         super().__init__(shared)
-        self.holds, self.keys, self.dots, self.topology = holds, keys, self._dots, self._topology
-        self._short_cut, self._acceptor = short_cut, keys.acceptor
-        # Those that this node has accepted in this turn: by granting owner, set of owners, bucket, epoch and sync.
+        self._keys = keys
+        self._short_cut = short_cut
+        self._acceptor = keys.acceptor
+        # This node has accepted these in this turn. They are sorted by granting owner, set of owners, bucket, epoch and sync.
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
 
-    def run(self, hold: Hold, prepare: Prepare) -> bool:
-        """Returns False if the steps need a proposer from the beginning. Then nothing has happened. HOT"""
-        for each in hold.running:
+    def promised_record(self, queue: KeyQueue, prepare: Prepare) -> bytes | None:
+        """Returns this node's record if the promise that came with the grant is all that the steps need, and None otherwise."""
+        # hot path
+        for each in queue.running:
             if each.key != prepare.key or each.step.is_several:
-                return False
-        record = self._store.find(hold.slot, prepare.rkey)
-        if (
-            record is None
-            or self.keys.pause.is_on
-            or type(record) is LargeString
-            or (not record and hold.bucket.evicts)
-        ):
-            return False
-        if not self.keys.is_promised(hold, prepare, record):
-            return False
-        if needs_fiber(hold, record):
-            self._shared.fibers.start(self._run_and_accept, hold, prepare, record, True)
-        else:
-            self._run_and_accept(hold, prepare, record, False)
-        return True
+                return None
+        record = self._store.find(queue.slot, prepare.row_key)
+        if record is None or type(record) is LargeString or self._keys.pause.is_on:
+            return None
+        may_be_evicted = not record and queue.bucket.evicts
+        return record if not may_be_evicted and self._keys.is_promised(queue.lease, prepare, record) else None
 
-    def _run_and_accept(self, hold: Hold, prepare: Prepare, record: bytes, is_on_fiber: bool) -> None:
-        """HOT"""
-        level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
-        proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
-        draft, fiber = self.keys.draft_of(proposal, record, False, hold), current() if is_on_fiber else None
-        if prepare.receipt and self._is_first_run(hold, prepare.receipt):
-            draft.receipt = Draft(b"", draft.now_ms, draft.now_ms, self._dots, self._clock, hold.bucket)
+    def run(self, queue: KeyQueue, prepare: Prepare, record: bytes, then: End) -> None:
+        """Runs the steps on the record that `promised_record` has returned, and has the owners agree on their change."""
+        # hot path
+        lease = queue.lease
+        level = without_fallbacks(lease.level) if lease.level.sloppy else lease.level
+        writer = Writer(self._keys.chosen, lease.began_ms)
+        proposal = _Proposal(
+            queue, prepare, then, writer, Change(writer, queue.slot, prepare.row_key, queue.bucket, level)
+        )
+        if needs_fiber(queue, record):
+            self._shared.fibers.start(self._run_and_accept, proposal, record, True)
+        else:
+            self._run_and_accept(proposal, record, False)
+
+    # -- run
+
+    def _run_and_accept(self, proposal: _Proposal, record: bytes, is_on_fiber: bool) -> None:
+        # hot path
+        queue, prepare, change = proposal.queue, proposal.prepare, proposal.change
+        draft = self._keys.draft_of(change, record, False, queue.lease)
+        fiber = current() if is_on_fiber else None
+        if prepare.receipt and self._is_first_run(queue, prepare.receipt):
+            draft.receipt = Draft(b"", draft.now_ms, draft.now_ms, self._dots, self._clock, queue.bucket)
         try:
             if fiber is None:
                 after, row = self._run_steps(proposal, draft, None)
             else:
-                after, row = self._long_steps.run(hold.slot, self._run_steps, proposal, draft, fiber)
-        except PageUnreadable:  # the proposer meets it again, and has the record repaired
+                after, row = self._long_steps.run(queue.slot, self._run_steps, proposal, draft, fiber)
+        except PageUnreadable:  # The proposer meets it again, and has the record repaired.
             after = row = None
-        if (
-            after is None
-            or (fiber is not None and (fiber.waits or fiber.is_long))
-            or (row is None and after is not record)
-        ):
-            self._short_cut.give_way(hold, prepare.key, record, None if after is None else draft, is_read=False)
+        has_waited = fiber is not None and (fiber.waits or fiber.is_long)
+        if after is None or has_waited or (row is None and after is not record):
+            self._short_cut.give_way(queue, prepare.key, record, None if after is None else draft, False, proposal.then)
         elif row is None:
-            hold.take_ballot()
-            if level.synced:  # the replies rest on this node's record, too
-                self._acceptor.after_log(proposal.settle, is_synced=True)
-            else:
-                proposal.settle()
-        elif self.keys.writes.batch_for(hold.slot, prepare.rkey, level, False, hold.read, hold, 0, hold.bucket):
+            self._settle_unchanged(proposal)
+        elif self._keys.admits(change, proposal.begin_again, proposal):  # After the accept, it is too late to refuse.
+            change.after, change.row = after, row
             if draft.receipt is not None and (receipt := draft.receipt.whole()):
-                proposal.receipt = hold.slot, prepare.receipt, b"", receipt
-            self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
+                proposal.receipt = self._receipt_of(proposal, receipt)
+            self._accept_here(proposal)
 
-    def _is_first_run(self, hold: Hold, receipt: bytes) -> bool:
-        """Returns whether the hold has only the step with this receipt, which this node lacks as the other owner does. HOT"""
-        step = hold.running[0].step
-        if len(hold.running) > 1 or type(step) is not StepWithReceipt:
+    def _is_first_run(self, queue: KeyQueue, receipt: bytes) -> bool:
+        """Returns whether the step with this receipt runs alone, and this node lacks the receipt as the other owner does."""
+        # hot path
+        step = queue.running[0].step
+        if len(queue.running) > 1 or type(step) is not StepWithReceipt:
             return False
-        return step.receipt_key == key_of(receipt) and self._store.find(hold.slot, receipt) == b""
+        return step.receipt_key == key_of(receipt) and self._store.find(queue.slot, receipt) == b""
 
     def _run_steps(self, proposal: _Proposal, draft: Draft, fiber: Fiber | None) -> tuple[bytes | None, Row | None]:
-        """Returns the record after them, and its change, if they have made a small one. HOT"""
-        before = proposal.record
-        if proposal.level.synced:
-            self.keys.make_linearizable(draft, proposal.rkey)
-            before, draft.marks = draft.written, proposal.hold.marks()
-        if (after := self._short_cut.run_steps(proposal.hold, draft, fiber)) is None or after is proposal.record:
+        """Runs the steps. Returns the record after them, and its change if they have made a small one."""
+        # hot path
+        change = proposal.change
+        before = change.record
+        if change.level.synced:
+            self._keys.make_linearizable(draft, change.row_key)
+            before = draft.written
+            draft.marks = proposal.queue.makes_linearizable()
+        after = self._short_cut.run_steps(proposal.queue, draft, fiber)
+        if after is None or after is change.record:
             return after, None
         if draft.marks and after is not before:
             mark(draft)
             after = draft.written
         if draft.receipt is not None and size_of(draft.receipt.whole()) > CHANGE_BYTES_MAX:
             return after, None
-        return after, small_row(proposal, after)
+        return after, small_row(change, after)
 
-    def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
-        """HOT"""
-        hold, topology = proposal.hold, self._topology
-        assert hold.state is HELD and not hold.has_lapsed, "it has not waited since its grant"
-        assert not self._acceptor.is_open(hold.rkey), "no step is open at this node when it accepts"
-        hold.take_ballot()
-        hold.begin_writing()
-        proposal.after, proposal.row = after, row
-        self.keys.pause.enter(proposal)
-        self.keys.writes.batches.proposed[proposal.rkey] = proposal.record, after
-        is_synced = hold.level.synced
-        self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row, is_synced, proposal.receipt)
+    def _receipt_of(self, proposal: _Proposal, record: bytes) -> Change:
+        slot, row_key = proposal.queue.slot, proposal.prepare.receipt
+        row = slot, row_key, b"", record
+        return Change(proposal.writer, slot, row_key, proposal.queue.bucket, proposal.change.level, b"", record, 0, row)
+
+    # -- accept
+
+    def _accept_here(self, proposal: _Proposal) -> None:
+        """Logs this node's own vote. The other owner is asked at the end of the turn."""
+        # hot path
+        queue, change, topology = proposal.queue, proposal.change, self._topology
+        assert not queue.lease.has_lapsed, "it has not waited since its grant"
+        assert not self._acceptor.is_open(queue.row_key), "no step is open at this node when it accepts"
+        ballot = queue.lease.take_ballot()
+        is_synced = change.level.synced
+        self._keys.pause.enter(proposal)
+        self._shared.proposals[change.row_key] = change.record, change.after
+        receipt_row = None if proposal.receipt is None else proposal.receipt.row
+        self._acceptor.accept_row(queue.row_key, ballot, topology.epoch, change.row, is_synced, receipt_row)
         if not self._unsent:
             self._acceptor.after_log(self._send)
-        self._unsent[granter, topology.owner_set[hold.slot], hold.bucket.code, topology.epoch, is_synced].append(
-            proposal
-        )
+        kind = proposal.prepare.peer, topology.owner_set[queue.slot], queue.bucket.code, topology.epoch, is_synced
+        self._unsent[kind].append(proposal)
 
     def _send(self) -> None:
-        """When the log has this node's votes."""
+        """Begins the rounds for the proposals of a turn, when the log has this node's votes."""
         if self._journal.entries and not self._store.failed:
             self._acceptor.after_log(self._send)
             return
         unsent, self._unsent = self._unsent, defaultdict(list)
         for (_, _, _, epoch, is_synced), proposals in unsent.items():
             if is_synced:
-                self._shared.synced_log.after(partial(self._send_frames, proposals, epoch))
+                self._shared.synced_log.after(partial(self._begin_rounds, proposals, epoch))
             else:
-                self._send_frames(proposals, epoch)
+                self._begin_rounds(proposals, epoch)
 
-    def _send_frames(self, proposals: list[_Proposal], epoch: int) -> None:
-        for part in _in_frames(proposals, self._config.frame_bytes_max):
-            _Accept(self.keys, part).send(epoch, self._clock.last, is_logged=not self._store.failed)
+    def _begin_rounds(self, proposals: list[_Proposal], epoch: int) -> None:
+        for some in _in_frames(proposals, self._config.frame_bytes_max):
+            if self._store.failed:
+                for each in some:
+                    self._give_up(each, acknowledged=0)
+            else:
+                self._begin_round(some, epoch)
+
+    def _begin_round(self, proposals: list[_Proposal], epoch: int) -> None:
+        names, ballots, rows, receipts = [], [], [], {}
+        for at, each in enumerate(proposals):
+            names.append(each.queue.row_key)
+            ballots.append(each.prepare.ballot)
+            rows.append(each.change.row)
+            if each.receipt is not None:
+                receipts[at] = each.receipt.row
+        columns = [*zip(*rows, *receipts.values(), strict=True)]
+        level, voters = proposals[0].change.level, proposals[0].queue.lease.owners
+        then = partial(self._end_round, proposals, voters)
+        round_ = Round(self._keys.rounds, names[0], columns[0], epoch, level, then)
+        head = round_.id, epoch, self._clock.last
+        round_.send(AcceptSteps(*head, names, ballots, encode_chunk(*columns), level.synced, (*receipts,)), voters)
+        round_.note(self._peers.me, True)
+
+    def _end_round(self, proposals: list[_Proposal], voters: Sequence[NodeId], round_: Round) -> None:
+        stored_at = round_.stored_at if round_.stored_at in voters else b""  # The third owner has compared nothing.
+        has_third_vote = bool(round_.asked_beside(voters))
+        for each in proposals:
+            each.has_third_vote = has_third_vote
+            if round_.is_won:
+                self._store_chosen(each, stored_at)
+            else:
+                self._give_up(each, round_.replicas.needed(MAJORITY), len(round_.agreed))
+
+    # -- store and settle
+
+    def _store_chosen(self, proposal: _Proposal, stored_at: NodeId) -> None:
+        # hot path
+        change, receipt, writer = proposal.change, proposal.receipt, proposal.writer
+        proposal.is_chosen = True
+        if self._keys.is_stale(proposal.queue.lease):
+            self._give_up(proposal)
+            return
+        writer.expect(1 if receipt is None else 2, partial(self._end_writes, proposal))
+        if receipt is not None:
+            receipt.stored_at = stored_at
+            writer.store(receipt)
+        change.stored_at = stored_at
+        if writer.store(change) and not stored_at and change.row_key == proposal.queue.row_key:
+            proposal.written = change.after[CHECKSUM]
+
+    def _end_writes(self, proposal: _Proposal) -> None:
+        # hot path
+        if proposal.change.is_stored and (proposal.receipt is None or proposal.receipt.is_stored):
+            self._keys.pause.leave(proposal)
+            self._settle(proposal)
+        else:
+            self._give_up(proposal)
+
+    def _settle_unchanged(self, proposal: _Proposal) -> None:
+        """Settles steps that have changed nothing. For linearizable replies, this node's record has to be on the disk."""
+        proposal.queue.lease.take_ballot()
+        if proposal.change.level.synced:
+            self._acceptor.after_log(partial(self._settle, proposal), is_synced=True)
+        else:
+            self._settle(proposal)
+
+    def _settle(self, proposal: _Proposal) -> None:
+        # hot path
+        queue = proposal.queue
+        # The third owner needs to know only if it has voted, or for a read-only check of the other keys of the group.
+        is_for_all = proposal.has_third_vote or proposal.prepare.key != queue.key
+        owners = self._topology.serving[queue.slot] if is_for_all else queue.lease.owners
+        self._keys.rounds.settle(SettledStep(queue.row_key, queue.slot, EVERYWHERE, proposal.prepare.ballot), owners)
+        proposal.then(Ending(None, proposal.written) if proposal.written else DONE)
+
+    def _give_up(self, proposal: _Proposal, needed: int = 2, acknowledged: int = 1) -> None:
+        """Ends the steps with an unknown outcome. The change stays pending, and inquiry.py asks what becomes of it."""
+        change = proposal.change
+        is_proposed = self._shared.proposals.pop(change.row_key, None) is not None
+        self._dots.retire(change.after)  # V2: another leaseholder may still store these dots.
+        if proposal.receipt is not None:
+            self._dots.retire(proposal.receipt.after)
+        self._keys.pause.leave(proposal)
+        is_traceable = proposal.is_chosen or is_proposed
+        undecided = Undecided(proposal.prepare.key, change.row_key, change.record, change.after, is_traceable)
+        proposal.then(Ending(UnknownOutcome(needed, acknowledged, WHOLE_OR_NOT), proposal.written, undecided))
 
 
 def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Proposal]]:
+    """Yields the proposals in lists that fit into a frame."""
     start = size = 0
     for at, proposal in enumerate(proposals):
-        size += (own := len(proposal.row[3]) + (len(proposal.receipt[3]) if proposal.receipt else 0))
+        own_size = len(proposal.change.row[3]) + (len(proposal.receipt.after) if proposal.receipt else 0)
+        size += own_size
         if at > start and (size > bytes_max or at - start == FRAME_STEPS_MAX):
             yield proposals[start:at]
-            start, size = at, own
+            start, size = at, own_size
     yield proposals[start:]
-
-
-class _Proposal(Struct, HeldKey, eq=False):
-    """The change of one hold, and the sink of its write."""
-
-    _agreements: KeyAgreements
-    hold: Hold
-    ballot: bytes
-    key: bytes
-    slot: int
-    rkey: bytes
-    bucket: Bucket
-    level: Level
-    record: bytes = b""
-    after: bytes = b""
-    row: Row = (0, b"", b"", b"")
-    receipt: Row | None = None
-    awaits_both: bool = False  # The writes of the key and of the receipt are both under way.
-    has_failed: bool = False  # One of these has.
-    is_chosen: bool = False
-    has_third_vote: bool = False  # or it was asked for one
-    floor: int = 0
-    differs: bool = False
-    all_answered: bool | None = None
-
-    def chosen(self, stored_at: NodeId) -> None:
-        """HOT"""
-        keys, hold, self.is_chosen = self._agreements.keys, self.hold, True
-        if keys.is_stale(hold):
-            self.give_up()
-            return
-        if self.receipt is not None:
-            self.awaits_both, (slot, rkey, _, record) = True, self.receipt
-            keys.store_chosen(_Receipt(self, slot, rkey, self.bucket, self.level), record, stored_at, hold.began_ms)
-        if keys.store_chosen(self, self.after, stored_at, hold.began_ms) and not stored_at and self.rkey == hold.rkey:
-            hold.begin_writing(self.after[CHECKSUM])
-
-    def hides(self, record: bytes, written: bytes) -> None:
-        self._agreements.keys.racing_sets.raise_set(self, record, written)
-
-    def stored(self, index: int, record: bytes) -> None:
-        if self.awaits_both:
-            self.awaits_both = False
-        elif self.has_failed:
-            self.give_up()
-        else:
-            self._agreements.keys.pause.leave(self)
-            self.settle()
-
-    def failed(self, index: int, error: Failure) -> None:
-        self.has_failed = True
-        self.stored(index, b"")
-
-    def settle(self) -> None:
-        """HOT"""
-        agreements, hold = self._agreements, self.hold
-        assert self.is_chosen or not self.after, "a change is settled only when it is chosen"
-        step = SettledStep(hold.rkey, self.slot, EVERYWHERE, self.ballot)
-        agreements.keys.acceptor.settle(*step)
-        # The third owner needs it only if it has voted, or for a look at the other keys of the group.
-        is_for_all = self.has_third_vote or self.key != hold.key
-        hold.reserving.tell_settled(step, agreements.topology.serving[self.slot] if is_for_all else hold.owners)
-        agreements.holds.end(hold)
-
-    def give_up(self, needed: int = 2, acknowledged: int = 1) -> None:
-        """The change stays pending. Whether it takes effect is asked afterwards (inquiry.py)."""
-        agreements, hold = self._agreements, self.hold
-        proposed = agreements.keys.writes.batches.proposed.pop(self.rkey, None)
-        agreements.dots.retire(self.after)  # V2: another holder may still store these dots
-        if self.receipt is not None:
-            agreements.dots.retire(self.receipt[3])
-        agreements.keys.pause.leave(self)
-        undecided = Undecided(self.key, self.rkey, self.record, self.after, self.is_chosen or proposed is not None)
-        hold.note_outcome(UnknownOutcome(needed, acknowledged, WHOLE_OR_NOT), undecided)
-        agreements.holds.end(hold)
-
-
-class _Receipt(Struct, HeldKey, eq=False):
-    """The sink of the write of a proposal's receipt."""
-
-    _proposal: _Proposal
-    slot: int
-    rkey: bytes
-    bucket: Bucket
-    level: Level
-    record: bytes = b""
-
-    def stored(self, index: int, record: bytes) -> None:
-        self._proposal.stored(index, record)
-
-    def failed(self, index: int, error: Failure) -> None:
-        self._proposal.failed(index, error)
-
-
-class _Accept(Voting):
-    """Asks the granting owner to accept some changes. If it is slow or refuses, the third one is asked."""
-
-    def __init__(self, keys: HeldKeys, proposals: list[_Proposal]) -> None:
-        super().__init__(keys.polls, proposals[0].slot, proposals[0].level, keys.acceptor)
-        self._keys, self._proposals, self._granters = keys, proposals, proposals[0].hold.owners
-
-    def send(self, epoch: int, stamp: int, is_logged: bool) -> None:
-        if not is_logged:
-            self.close()
-            self.end(is_won=False)
-            return
-        names, ballots, rows, receipts = [], [], [], {}
-        for at, each in enumerate(self._proposals):
-            names.append(each.hold.rkey)
-            ballots.append(each.ballot)
-            rows.append(each.row)
-            if each.receipt is not None:
-                receipts[at] = each.receipt
-        chunk, is_synced = encode_chunk(*zip(*rows, *receipts.values(), strict=True)), self._proposals[0].level.synced
-        self.frame = encode(AcceptSteps(self.id, epoch, stamp, names, ballots, chunk, is_synced, (*receipts,)))
-        self.ask(self._granters)
-        self.note(self._peers.me, True)
-
-    def check(self, is_slow: bool, is_late: bool) -> None:
-        """T4: an owner that has a newer topology does not answer."""
-        super().check(
-            is_slow, is_late or (self.is_open and any(self._keys.is_stale(each.hold) for each in self._proposals))
-        )
-
-    def end(self, is_won: bool) -> None:
-        stored_at = self.stored_at if self.stored_at in self._granters else b""  # the other one has compared nothing
-        has_third_vote = not self.awaited.union(self.answers).issubset(self._granters)
-        for each in self._proposals:
-            each.has_third_vote = has_third_vote
-            if is_won:
-                each.chosen(stored_at)
-            else:
-                each.give_up(self.replicas.needed(MAJORITY), len(self.agreed))

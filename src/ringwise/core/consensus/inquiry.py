@@ -14,8 +14,8 @@ from contextlib import suppress
 from functools import partial
 from typing import ClassVar
 
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import Hold, Holds, Undecided, Waiting
+from ringwise.core.consensus.key_queue import Ending, KeyQueue, Undecided, Waiting
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import EACH, MAJORITY, without_fallbacks
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import CHECKSUM, Dot
@@ -25,6 +25,7 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.receipts import PAUSE_TIMEOUTS, may_learn_outcome
+from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Then
 
 OVERTAKEN = "another update of the key has come first, nothing was done; try again"
@@ -35,13 +36,13 @@ class _Question(Step, kw_only=True):
     """Looks for the dot in the record. Another node gets this step as a plain read, whose outcome tells nothing."""
 
     key: bytes
-    rkey: bytes
+    row_key: bytes
     dot: Dot
 
     decides: ClassVar[bool] = True
 
     def run(self, draft: Draft) -> bytes:
-        if draft.bucket.row_key(self.key) != self.rkey:  # flushed
+        if draft.bucket.row_key(self.key) != self.row_key:  # flushed
             return _UNTOLD
         if _has_seen(draft.record, self.dot):
             return _TAKEN
@@ -60,15 +61,25 @@ class Inquiry(NodeProtocol):
     """Answers the steps that have run under one lease. The queue of their key goes on with other steps meanwhile."""
 
     def __init__(
-        self, shared: SharedState, holds: Holds, keys: HeldKeys, hold: Hold, steps: list[Waiting], failure: Failure
+        self,
+        shared: SharedState,
+        run: Run,
+        keys: LeasedKeys,
+        queue: KeyQueue,
+        ending: Ending,
+        steps: list[Waiting],
+        failure: Failure,
     ) -> None:
         super().__init__(shared)
-        self._holds, self._steps, self._failure = holds, steps, failure
-        self._bucket, self._slot, self._name, self._level = hold.bucket, hold.slot, hold.rkey, hold.level
-        self._fenced = hold.written if hold.is_exact else b""
-        self._undecided = hold.undecided
+        self._run_step = run
+        self._terms = keys.terms
+        self._steps, self._failure = steps, failure
+        self._bucket, self._slot, self._name = queue.bucket, queue.slot, queue.row_key
+        self._level = queue.lease.level
+        self._fenced = ending.written if queue.lease.is_exact else b""
+        self._undecided = ending.undecided
         keys.inquiries += 1
-        self._dot = self._dot_of(hold.undecided) if hold.undecided else None
+        self._dot = self._dot_of(ending.undecided) if ending.undecided else None
 
     def _dot_of(self, change: Undecided) -> Dot | None:
         """Returns the last dot that the steps have issued, or None if no dot tells what became of them."""
@@ -97,7 +108,7 @@ class Inquiry(NodeProtocol):
         is_majority_enough = level.w == MAJORITY and level.write_scope == level.read_scope != EACH
         if change is None or self._dot is None or not is_majority_enough:
             return _UNTOLD
-        question = _Question(READ_LATEST, key=change.key, rkey=change.rkey, dot=self._dot)
+        question = _Question(READ_LATEST, key=change.key, row_key=change.row_key, dot=self._dot)
         while True:
             if self._is_majority_up():
                 with suppress(Failure):  # It counts as a missing majority.
@@ -115,7 +126,7 @@ class Inquiry(NodeProtocol):
         """Runs the question as a step, and returns its verdict. Raises the Failure of the step."""
         level = without_fallbacks(self._level)
         verdict: bytes = job.wait(
-            lambda then: self._holds.run(question.key, question, level, _VerdictSink(then, then), 0, self._bucket)
+            lambda then: self._run_step(question.key, question, level, _VerdictSink(then, then), 0, self._bucket)
         )
         return verdict
 
@@ -126,10 +137,10 @@ class Inquiry(NodeProtocol):
 
     def _run_again(self) -> None:
         for each in self._steps:
-            if each.sink.is_forwarded() or self._holds.is_late(self._slot, each):  # R1: its sender may have given up
+            if each.sink.is_forwarded() or self._terms.is_late(self._slot, each):  # R1: its sender may have given up
                 each.sink.failed(each.index, Busy(OVERTAKEN))
             else:
-                self._holds.run_anew(each, self._bucket)
+                self._run_step(each.key, each.step, each.asked, each.sink, each.index, self._bucket)
 
     def _give_up(self) -> None:
         """Fails the steps. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
@@ -146,7 +157,7 @@ class Inquiry(NodeProtocol):
         By now, a later step has finished or dropped what was undecided (R12). Another update may have run beside a write (R11).
         """
         if self._undecided is not None:
-            record = self._store.find(self._slot, self._undecided.rkey)
+            record = self._store.find(self._slot, self._undecided.row_key)
             has_lasted = self._dot is not None and _has_seen(record or b"", self._dot)
         else:
             has_lasted = not self._fenced or (self._store.find(self._slot, self._name) or b"")[CHECKSUM] == self._fenced

@@ -1,10 +1,10 @@
-"""The proposer of the steps on a group of keys (R12), from its reservation to its write. It is a fiber.
+"""The proposer of the steps on a group of keys (R12), from its lease to its write. It is a fiber.
 
     the steps run on this node's copies ─▶ prepare: the owners compare the used keys ─ equal ─▶ accept ─▶ one write
                        ▲                                    │
                        └── one differs, and is read ◀───────┘
 
-So a step needs one comparison, however it finds its keys. If the owners have changes of an earlier holder pending, these take the
+So a step needs one comparison, however it finds its keys. If an earlier leaseholder has left changes pending, these take the
 place of the steps, which then begin again. Without an agreement (agreement.py), as in a minority at `quorum`, each key is read.
 
 `Proposer._propose` is the protocol. read_set.py runs the steps and reads their keys, and write_set.py stores their changes.
@@ -12,14 +12,17 @@ place of the steps, which then begin again. Without an agreement (agreement.py),
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from operator import attrgetter
+from typing import TypeAlias
 
-from ringwise.core.consensus.agreement import Agreement, Promise
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import GRANT, PROMISE, WRITING, Hold, Holds, Waiting
-from ringwise.core.consensus.intents import intent_in
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.agreement import Agreement, LeaseLost
+from ringwise.core.consensus.intents import Intent, intent_in
+from ringwise.core.consensus.key_queue import AGAIN, GRANT, PROMISE, End, Ending, KeyQueue, Undecided, Waiting
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.read_set import ReadSet, Survey
 from ringwise.core.consensus.step_records import first_expiry_ms
 from ringwise.core.consensus.used_key import UsedKey
@@ -29,13 +32,15 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Cause, Failure, UnknownOutcome, as_unknown
-from ringwise.core.fibers import Future, Work, current, wait
+from ringwise.core.fibers import Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
 from ringwise.core.local.shared_state import SharedState
+from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import DECIDE, HAS_PLACED
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replication.routes import Run
 from ringwise.core.slices import PACED_AT_ONCE
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
@@ -52,44 +57,65 @@ NO_CHANGES = encode_chunk([], [], [], [])  # in the place of pending ones that a
 _name_of_step = attrgetter("step.name")
 
 
-class _LeaseLost(Busy):
-    """The steps need another reservation. Nothing has happened, and no client hears of it."""
+# It returns whether the transaction of an intent has committed (transactions/recovery.py).
+Resolve: TypeAlias = Callable[[Run, Bucket, Intent], bool]
+# A short cut has run the steps on this key and this record, and has left this draft.
+EarlierRun: TypeAlias = tuple[bytes, bytes, Draft]
+
+
+class Proposers:
+    """Starts the proposers of a node. They use `run` for steps of their own, and for those that begin anew."""
+
+    def __init__(self, shared: SharedState, keys: LeasedKeys, run: Run, resolve: Resolve) -> None:
+        self.shared = shared
+        self.keys = keys
+        self.run = run
+        self.has_committed = partial(resolve, run)
+
+    def start(self, queue: KeyQueue, is_read: bool, then: End, earlier: EarlierRun | None = None) -> None:
+        """Runs a proposer for the running steps. `is_read` says that the grants were a read of the key that names the lease."""
+        proposer = Proposer(self, queue, is_read)
+        if earlier is not None:
+            proposer.reads.adopt(*earlier)
+        queue.forget_outcomes()
+        self.shared.fibers.start(lambda: then(proposer.run()))
 
 
 class Proposer:
-    """For the steps of a hold whose group is reserved. `is_read`: the grants were a read of the key with its name."""
+    """Proposes the running steps of one queue, whose lease this node has."""
 
     _agreement: Agreement | None = None
-    _answer: Future  # of the owners, to the last prepare or accept
-    _writes: WriteSet | None = None  # once it is proposed
-    _found = b""  # pending changes as the owners have told them, even if they are dropped
+    _writes: WriteSet | None = None  # It is set once the changes are proposed.
+    _found = b""  # These are the pending changes as the owners have told them, even if they are dropped.
     _rounds = _long_runs = _changes = 0
     _unlock: Work | None = None  # It is set while plain SETs wait.
     _gives_up_ms = inf
 
-    def __init__(self, holds: Holds, keys: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
-        self._holds, self._keys, self._shared, self._hold = holds, keys, shared, hold
-        self.reads = ReadSet(holds, keys, shared, hold, is_read, self._promise_before_scan)
-        hold.note_remnant(hold.bucket.evicts and keys.has_lost_last_write(hold))  # before any read repair
+    def __init__(self, proposers: Proposers, queue: KeyQueue, is_read: bool) -> None:
+        self._proposers = proposers
+        self._keys = proposers.keys
+        self._shared = proposers.shared
+        self._queue = queue
+        self._lease = queue.lease
+        self.reads = ReadSet(self._keys, self._shared, queue, is_read, self._promise_before_scan)
 
-    def run(self) -> None:
-        """Until its steps are answered, or wait for the next reservation."""
-        hold = self._hold
+    def run(self) -> Ending:
+        """Runs the steps until they have their outcomes, or have to wait for the next lease."""
         try:
             try:
                 self._propose()
             except PageUnreadable as fault:  # S4: none of the steps has had an effect
                 self._shared.loader.wait_for_repair(fault)
-                raise _LeaseLost from None
-        except _LeaseLost:
-            self._let_go()
-            hold.require(GRANT if hold.only_looks else PROMISE)
-            self._holds.begin_again(hold)
-            return
-        except Failure as failure:
-            undecided = self._writes.undecided() if self._writes and isinstance(failure, UnknownOutcome) else None
-            hold.note_outcome((as_unknown(failure) if self._has_changes else failure).with_traceback(None), undecided)
-        self._end()
+                raise LeaseLost from None
+        except LeaseLost:
+            self._let_go(is_stored=False)
+            self._queue.require_again(GRANT if self._lease.has_no_grants else PROMISE)
+            return AGAIN
+        except Failure as error:
+            failure = (as_unknown(error) if self._has_changes else error).with_traceback(None)
+            undecided = self._writes.undecided() if self._writes and isinstance(error, UnknownOutcome) else None
+            return self._end(failure, undecided)
+        return self._end(None, None)
 
     def _propose(self) -> None:
         reads = self.reads
@@ -97,7 +123,7 @@ class Proposer:
             reads.note_expiries()
         while True:
             survey = self._run_and_prepare()
-            if self._agreement is not None and self._agreement.is_look:
+            if self._agreement is not None and self._agreement.is_check:
                 return
             if self._may_go_on(survey) and (writes := self._write_set(survey)) is not None:
                 break
@@ -110,7 +136,7 @@ class Proposer:
     # -- run and prepare
 
     def _run_and_prepare(self) -> Survey:
-        """Until the outcomes of the steps rest on what a majority has."""
+        """Runs the steps and has their keys compared, until their outcomes rest on what a majority has."""
         reads, is_just_confirmed = self.reads, False
         while True:
             if reads.is_outdated:
@@ -120,9 +146,9 @@ class Proposer:
             self._check_lease()
             is_final = is_just_confirmed and not (survey.unread or survey.writes)  # whatever SETs have come since
             is_just_confirmed = False
-            if self._agreement is not None and self._agreement.is_look:
+            if self._agreement is not None and self._agreement.is_check:
                 if not (is_final and survey.is_same):
-                    raise _LeaseLost
+                    raise LeaseLost
                 return survey
             if reads.is_outdated or not (is_final or survey.is_same):
                 reads.outdate(runs_fewer=survey.waits != current().waits)
@@ -143,35 +169,37 @@ class Proposer:
     def _run(self, steps: Work) -> None:
         if self._long_runs >= LONG_RUNS_MAX:
             raise Busy(TOO_OFTEN)
-        self._shared.long_steps.run(self._hold.slot, steps)
+        self._shared.long_steps.run(self._queue.slot, steps)
         self._long_runs += current().is_long
         if self.reads.failure is not None:
             raise self.reads.failure
 
     def _check_lease(self) -> None:
-        reads, hold = self.reads, self._hold
-        is_of_no_use = not (hold.running or reads.pending or reads.ends_other_lane) and hold.waiting
-        if is_of_no_use or self._keys.is_stale(hold) or (reads.is_sloppy and self._agreement is not None):
-            raise _LeaseLost
-        if hold.has_lapsed and self._agreement is None:  # the fence would stop its write
-            raise _LeaseLost
-        if not hold.owners and self._keys.has_regained_majority(hold):
-            raise _LeaseLost
+        reads, queue, lease = self.reads, self._queue, self._lease
+        is_of_no_use = not (queue.running or reads.pending or reads.ends_other_lane) and queue.waiting
+        if is_of_no_use or self._keys.is_stale(lease) or (reads.is_sloppy and self._agreement is not None):
+            raise LeaseLost
+        if lease.has_lapsed and self._agreement is None:  # the fence would stop its write
+            raise LeaseLost
+        if not lease.owners and self._keys.has_regained_majority(lease):
+            raise LeaseLost
 
     def _may_be_torn(self, survey: Survey) -> bool:
-        """Whether the run may have seen a plain SET of one key, and missed an earlier one of another. It has not, if the owners
-        have compared all its records together."""
-        if self._agreement is None or len(survey.used) < 2 or self._hold.bucket.grouped or self.reads.pending:
+        """Returns whether the run may have seen a plain SET of one key, and missed an earlier one of another.
+
+        It has not, if the owners have compared all its records together.
+        """
+        if self._agreement is None or len(survey.used) < 2 or self._queue.bucket.grouped or self.reads.pending:
             return False
         return bool(survey.uncompared) or (survey.has_changed and not survey.unread)
 
     def _note_change(self) -> None:
-        """Keys that are set again and again would never pass a comparison together, unless the SETs wait."""
-        hold, now = self._hold, self._shared.now
+        """Counts a change under a run, and makes plain SETs wait after several. Busy keys would else never pass together."""
+        queue, now = self._queue, self._shared.now
         self._changes += 1
-        is_time_short = self._long_runs > 1 or self._keys.share_used(hold) > ROUNDS_SHARE / 2
+        is_time_short = self._long_runs > 1 or self._keys.share_used(self._lease) > ROUNDS_SHARE / 2
         if self._unlock is None and (self._changes >= CHANGES_BEFORE_LOCK or is_time_short):
-            self._unlock, self._rounds, self._long_runs = self._keys.delay_sets(hold.slot, hold.rkey), 0, 0
+            self._unlock, self._rounds, self._long_runs = self._keys.delay_sets(queue.slot, queue.row_key), 0, 0
             self._gives_up_ms = now.now_ms + self._shared.config.request_timeout_ms * now.slowness
 
     def _let_sets_pass(self) -> None:
@@ -180,53 +208,53 @@ class Proposer:
             self._unlock, self._gives_up_ms = None, inf
 
     def _needs_promise(self, survey: Survey) -> bool:
-        """An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open."""
-        reads, hold, agreement, used = self.reads, self._hold, self._agreement, survey.used
+        """Returns whether the run needs a prepare, or a further one.
+
+        An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open.
+        """
+        reads, agreement, used = self.reads, self._agreement, survey.used
+        queue, lease = self._queue, self._lease
         if agreement is None:
-            if hold.only_looks or reads.ends_other_lane:
-                return hold.is_exact
-            is_group = any(hold.bucket.grouped or each.key != hold.key for each in used)
-            is_open = IN_GROUP in hold.told or self._keys.acceptor.is_open(hold.rkey)
-            return hold.is_exact and (is_group or is_open or (bool(used) and hold.must_agree()))
+            if lease.has_no_grants or reads.ends_other_lane:
+                return lease.is_exact
+            is_group = any(queue.bucket.grouped or each.key != queue.key for each in used)
+            is_open = IN_GROUP in lease.told or self._keys.acceptor.is_open(queue.row_key)
+            return lease.is_exact and (is_group or is_open or (bool(used) and queue.must_agree()))
         if survey.uncompared or survey.unread:
             return bool(survey.uncompared)
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
     def _begin_round(self, is_counted: bool) -> bool:
-        """False if the steps that still look for their keys were refused, and the others have to run again."""
-        hold, self._rounds = self._hold, self._rounds + is_counted
+        """Counts a round. Returns False if it has refused the steps that still look for keys, and the others run again."""
+        queue, self._rounds = self._queue, self._rounds + is_counted
         if self._rounds > LOCKED_ROUNDS_MAX and self._shared.now.now_ms > self._gives_up_ms:
             raise Busy(KEEPS_CHANGING)
-        if not (is_counted and self._rounds > 2 and self._keys.share_used(hold) > ROUNDS_SHARE):
+        if not (is_counted and self._rounds > 2 and self._keys.share_used(self._lease) > ROUNDS_SHARE):
             return True
-        late = self.reads.unsure_steps or hold.running
-        hold.drop(late)
+        late = self.reads.unsure_steps or queue.running
+        queue.drop(late)
         for each in late:
             each.sink.failed(each.index, Busy(TOO_SLOW))
         self.reads.outdate()
         return False
 
-    def _prepare(self, compared: list[UsedKey], writes: bool, may_look: bool = True) -> bool:
-        """Returns whether a majority has just kept its promise."""
-        reads, hold = self.reads, self._hold
+    def _prepare(self, compared: list[UsedKey], writes: bool, may_check: bool = True) -> bool:
+        """Has the owners compare these keys. Returns whether a majority has just kept its promise."""
+        reads, lease = self.reads, self._lease
         if not self._begin_round(is_counted=bool(compared)):
             return False
-        looks = may_look and self._agreement is None and not writes and self._may_look(compared)
-        if hold.only_looks and not looks:
-            raise _LeaseLost
-        agreement, self._answer = self._agreement or self._new_agreement(), Future()
-        rkeys, checksums = [each.rkey for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
-        if looks:
-            agreement.look(rkeys, checksums)
-        elif (
-            (asked := hold.prepare)
-            and rkeys == [asked.rkey]
-            and self._keys.is_promised(hold, asked, compared[0].record)
-        ):
-            agreement.prepare(rkeys, checksums, False, promised_by=asked.peer)
+        only_checks = may_check and self._agreement is None and not writes and self._may_check(compared)
+        if lease.has_no_grants and not only_checks:
+            raise LeaseLost
+        agreement = self._agreement or self._new_agreement()
+        rkeys, checksums = [each.row_key for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
+        asked = lease.prepare
+        if only_checks:
+            promise = agreement.check(rkeys, checksums)
+        elif asked and rkeys == [asked.row_key] and self._keys.is_promised(lease, asked, compared[0].record):
+            promise = agreement.prepare(rkeys, checksums, False, promised_by=asked.peer)
         else:
-            agreement.prepare(rkeys, checksums, not writes)
-        promise: Promise = self._answer.get()
+            promise = agreement.prepare(rkeys, checksums, not writes)
         reads.note_compared(compared, promise.unread)
         if promise.pending and promise.pending != self._found:
             self._found = promise.pending
@@ -237,22 +265,24 @@ class Proposer:
         return True
 
     def _new_agreement(self) -> Agreement:
-        hold, acceptor, scope = self._hold, self._keys.acceptor, self._hold.level.read_scope
-        scope = scope if self.reads.ends_other_lane else acceptor.scope_at(hold.slot, scope)
-        self._agreement = Agreement(self._shared, self._keys.polls, acceptor, hold, scope, self)
+        queue, scope = self._queue, self._lease.level.read_scope
+        if not self.reads.ends_other_lane:
+            scope = self._keys.acceptor.scope_at(queue.slot, scope)
+        self._agreement = Agreement(self._shared, self._keys.rounds, queue, scope)
         self.reads.forget_reads()  # a read counts only after the promise
-        if hold.bucket.grouped and hold.asked:
-            hold.keep_reservation(True)
-            self._holds.release_when_wanted(hold)
+        if queue.bucket.grouped and queue.lease.asked:
+            queue.lease.keep(self._keys.reservations.may_keep(queue.lease.peer, queue.row_key))
         return self._agreement
 
-    def _may_look(self, used: list[UsedKey]) -> bool:
-        """Whether a look could be enough for steps that have changed nothing. Only a ballot keeps a late placement (R17)
-        from taking effect."""
+    def _may_check(self, used: list[UsedKey]) -> bool:
+        """Returns whether a read-only check could be enough for steps that have changed nothing.
+
+        Only a ballot keeps a late placement (R17) from taking effect.
+        """
         reads = self.reads
-        if HAS_PLACED in map(_name_of_step, self._hold.running):
+        if HAS_PLACED in map(_name_of_step, self._queue.running):
             return False
-        if reads.ends_other_lane or reads.unstaged or not self._keys.may_look(self._hold):
+        if reads.ends_other_lane or reads.unstaged or not self._keys.may_check(self._queue):
             return False
         return not any(
             each.others or each.may_be_evicted or first_expiry_ms(lifetime(each.record)) <= reads.wall_ms
@@ -260,52 +290,55 @@ class Proposer:
         )
 
     def _promise_before_scan(self) -> None:
-        """A late holder could otherwise make a key behind the scan."""
-        if self._agreement is None and self._hold.is_exact:
-            self._prepare([], writes=False, may_look=False)
+        """Gets a promise before a script lists keys. A late leaseholder could otherwise make a key behind the scan."""
+        if self._agreement is None and self._lease.is_exact:
+            self._prepare([], writes=False, may_check=False)
 
-    # -- what earlier holders have left
+    # -- what earlier leaseholders have left
 
     def _drop_if_aborted(self, pending: bytes) -> None:
-        """R17: the holder of an intent has lost the reservation, so nobody waits for its coordinator."""
+        """Drops a pending intent unless its transaction has committed (R17). Nobody waits for its coordinator."""
         if (intent := intent_in(pending)) is None:
             return
         try:
-            if not self._holds.resolve(self._holds.run, self._hold.bucket, intent):
+            if not self._proposers.has_committed(self._queue.bucket, intent):
                 self.reads.pending = NO_CHANGES
         except Failure:
             raise Busy(NOT_DECIDED, Cause.UNDECIDED) from None
 
     def _end_other_lane(self, agreement: Agreement) -> None:
-        """Only a majority of that lane can finish or drop its step. Without one, the steps at a sloppy level go on, and merge."""
-        hold, level = self._hold, STRONG if agreement.scope == LOCAL else LOCAL_STRONG
+        """Turns to the other lane, to finish or drop its open step.
+
+        Only a majority of that lane can do that. Without one, the steps at a sloppy level go on, and merge.
+        """
+        level = STRONG if agreement.scope == LOCAL else LOCAL_STRONG
         if agreement.is_majority_up(level.read_scope):
             agreement.end(is_stored=False)
-            hold.change_lane(level)
+            self._lease.change_level(level)
             self._agreement, self._rounds = None, 0
             self.reads.turn_to_other_lane()
-        elif not hold.level.sloppy:
+        elif not self._lease.level.sloppy:
             raise Busy(NOT_FINISHED)
 
     # -- accept
 
     def _may_go_on(self, survey: Survey) -> bool:
-        """False if it has had to wait for a large copy (V11) or a backup (S8), so that the survey is old."""
-        reads, hold, pause = self.reads, self._hold, self._keys.pause
+        """Waits for a large copy (V11) or a backup (S8) if necessary. Returns False if it has, and the survey is old."""
+        reads, queue, pause = self.reads, self._queue, self._keys.pause
         if reads.pending and reads.lacking:
             # If no owner has the copy, none has stored the changes, or ever can. Else they wait for that owner.
-            if not wait(partial(self._keys.copying.ask_if_lost, hold.slot, *reads.lacking.popitem())):
+            if not wait(partial(self._keys.copying.ask_if_lost, queue.slot, *reads.lacking.popitem())):
                 raise Busy(NOT_FINISHED)
             reads.pending = NO_CHANGES
             reads.outdate()
         elif reads.unstaged and not (survey.writes or reads.unstaged.is_first) and len(reads.outcomes) == 1:
-            wait(partial(reads.unstaged.stage, hold.level))
+            wait(partial(reads.unstaged.stage, self._lease.level))
             reads.outdate()
-        elif not survey.writes or (pause.is_on and any(each.step.name == DECIDE for each in hold.running)):
+        elif not survey.writes or (pause.is_on and any(each.step.name == DECIDE for each in queue.running)):
             return True  # a backup waits for the parts that wait for a decision
         elif pause.is_on:
             self._let_sets_pass()
-            wait(partial(pause.after_end, self, hold.slot))
+            wait(partial(pause.after_end, self, queue.slot))
             reads.note_expiries()
         else:
             pause.enter(self)
@@ -313,12 +346,12 @@ class Proposer:
         return False
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
-        """None if the survey has become old meanwhile."""
+        """Returns the changes of the last run, or None if the survey has become old meanwhile."""
         reads, is_agreed = self.reads, self._agreement is not None
-        writes = WriteSet(reads, self._keys, self._shared, self._hold)
-        self._shared.long_steps.run(self._hold.slot, writes.gather, survey.used, is_agreed)
+        writes = WriteSet(reads, self._keys, self._shared, self._queue)
+        self._shared.long_steps.run(self._queue.slot, writes.gather, survey.used, is_agreed)
         if len(survey.used) > PACED_AT_ONCE:
-            self._shared.long_steps.pause(self._hold.slot)
+            self._shared.long_steps.pause(self._queue.slot)
         if survey.waits != current().waits:
             # V2: a plain SET may have issued the same dot as a step, and cannot once that is `proposed`.
             self._check_lease()
@@ -328,25 +361,13 @@ class Proposer:
         return writes if not is_agreed or writes.is_admitted() else None
 
     def _accept(self, agreement: Agreement, writes: WriteSet) -> NodeId:
-        """Returns an owner that has the changes as ordinary records already, or b""."""
-        self._answer = Future()
-        self._keys.writes.batches.proposed.update(writes.proposed)
-        agreement.accept(writes.chunk, may_be_stored=bool(writes.proposed) and writes.is_alike)
+        """Has the changes chosen. Returns an owner that has them as ordinary records already, or b""."""
+        self._shared.proposals.update(writes.proposed)
         try:
-            stored_at: NodeId = self._answer.get()
+            return agreement.accept(writes.chunk, may_be_stored=bool(writes.proposed) and writes.is_alike)
         except UnknownOutcome:
-            writes.may_take_effect = True
+            writes.note_unknown_accept()
             raise
-        return stored_at
-
-    def promised(self, promise: Promise) -> None:
-        self._answer.set(promise)
-
-    def chosen(self, stored_at: NodeId) -> None:
-        self._answer.set(stored_at)
-
-    def not_agreed(self, failure: Failure | None) -> None:
-        self._answer.set(failure or _LeaseLost())
 
     # -- the end
 
@@ -354,42 +375,45 @@ class Proposer:
     def _has_changes(self) -> bool:
         return self._writes is not None and self._writes.may_take_effect
 
-    def _let_go(self) -> None:
-        proposed = self._keys.writes.batches.proposed
-        for rkey in self._writes.proposed if self._writes else ():
-            if rkey in proposed:  # V2: another holder may still store these dots
-                self._shared.dots.retire(proposed.pop(rkey)[1])
+    def _let_go(self, is_stored: bool) -> None:
+        proposed = self._shared.proposals
+        for row_key in self._writes.proposed if self._writes else ():
+            if row_key in proposed:  # V2: another leaseholder may still store these dots
+                self._shared.dots.retire(proposed.pop(row_key)[1])
         self.reads.let_go()
         self._let_sets_pass()
         if self._agreement is not None:
-            self._agreement.end(is_stored=self._hold.state is WRITING and self._hold.failure is None)
+            self._agreement.end(is_stored)
         self._keys.pause.leave(self)
-        self._agreement = None  # it refers to this object, which only the garbage collector could free then
 
-    def _end(self) -> None:
-        reads, hold, is_agreed = self.reads, self._hold, self._agreement is not None
-        self._let_go()
-        if reads.pending or reads.ends_other_lane:  # the steps have not run
-            has_time = hold.running and not self._holds.is_late(hold.slot, hold.running[0])
+    def _end(self, failure: Failure | None, undecided: Undecided | None) -> Ending:
+        """Lets go of all that the proposer has used, and gives the steps their outcomes."""
+        reads, queue, writes = self.reads, self._queue, self._writes
+        is_writing = writes is not None and writes.is_writing
+        self._let_go(is_stored=is_writing and failure is None)
+        if reads.pending or reads.ends_other_lane:  # The steps have not run.
+            has_time = queue.running and not self._keys.terms.is_late(queue.slot, queue.running[0])
             # The other owners may only have to fetch a collection first.
-            may_pass = has_time and hold.state is WRITING and isinstance(hold.failure, UnknownOutcome)
-            if hold.failure is None or may_pass:
-                hold.forget_writing(None)
-                self._holds.begin_again(hold)
-            else:
-                hold.forget_writing(Busy(NOT_FINISHED) if self._has_changes else hold.failure)
-                self._holds.end(hold)
-            return
-        if hold.failure is None or self._has_changes:
-            for waiting, outcome in zip(hold.running, reads.outcomes, strict=True):
+            may_pass = has_time and is_writing and isinstance(failure, UnknownOutcome)
+            if failure is None or may_pass:
+                return AGAIN
+            return Ending(Busy(NOT_FINISHED) if self._has_changes else failure)
+        if failure is None or self._has_changes:
+            for waiting, outcome in zip(queue.running, reads.outcomes, strict=True):
                 waiting.outcome = outcome or b""
             if reads.unstaged:
-                self._put_off(hold.running.pop(), reads.unstaged)
-        (self._holds.end if is_agreed else self._holds.fence)(hold)
+                self._put_off(queue.running[-1], reads.unstaged)
+        return Ending(failure, writes.written if writes else b"", undecided, self._agreement is None)
 
-    def _put_off(self, waiting: Waiting, unstaged: Unstaged) -> None:
-        """V11: other steps go on during its first copy. For a further one, it becomes the first of the next reservation."""
+    def _put_off(self, last: Waiting, unstaged: Unstaged) -> None:
+        """Puts off the last step until its large copy is staged (V11).
+
+        Other steps go on during its first copy. For a further one, it becomes the first step of the next lease.
+        """
+        queue = self._queue
         if unstaged.is_first:
-            unstaged.stage(waiting.level, partial(self._holds.run_anew, waiting, self._hold.bucket))
+            queue.drop([last])
+            given = last.key, last.step, last.asked, last.sink, last.index, queue.bucket
+            unstaged.stage(last.level, partial(self._proposers.run, *given))
         else:
-            self._hold.waiting.insert(0, waiting)
+            queue.keep(len(queue.running) - 1)

@@ -12,9 +12,10 @@ from itertools import islice
 
 from msgspec import Struct
 
-from ringwise.core.consensus.agreement import merge_pending
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Waiting
+from ringwise.core.consensus.key_queue import KeyQueue, Waiting
+from ringwise.core.consensus.leased_key import LeasedKey
+from ringwise.core.consensus.leased_keys import LeasedKeys
+from ringwise.core.consensus.pending_changes import merge_pending
 from ringwise.core.consensus.step_records import is_same_record, revives, size_of_change
 from ringwise.core.consensus.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions
@@ -41,7 +42,7 @@ from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 
-# Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
+# Of one step, as many as a full MULTI can make, and of the steps before it in its attempt. Together they fit into a frame.
 CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 
@@ -65,18 +66,18 @@ class ReadSet(Drafts):
     # Python finds only 30 attributes quickly without slots.
     __slots__ = (
         "_all_ended",
+        "_awaited",
         "_before_scan",
         "_has_loaded",
-        "_held",
-        "_hold",
-        "_holds",
         "_is_name_read",
+        "_is_name_remnant",
         "_is_unsure",
+        "_keys",
         "_listed",
         "_marks",
+        "_queue",
         "_shared",
         "_size",
-        "awaited",
         "drafts",
         "ends_other_lane",
         "failure",
@@ -93,25 +94,26 @@ class ReadSet(Drafts):
     )  # fmt: skip
 
     def __init__(
-        self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool, before_scan: Work
+        self, keys: LeasedKeys, shared: SharedState, queue: KeyQueue, is_read: bool, before_scan: Work
     ) -> None:
-        self._holds, self._held, self._shared, self._hold, self._before_scan = holds, held, shared, hold, before_scan
+        self._keys, self._shared, self._queue, self._before_scan = keys, shared, queue, before_scan
         self._is_name_read = is_read  # the key with the name of the group, by the grants
+        self._is_name_remnant = queue.bucket.evicts and keys.has_lost_last_write(queue.lease)  # before any read repair
         self.used_keys: dict[bytes, UsedKey] = {}
         self._listed: list[bytes] | None = None
-        self.is_reserved, self.is_linearizable, self._marks = bool(hold.owners), hold.level.synced, False
+        self.is_reserved, self.is_linearizable, self._marks = bool(queue.lease.owners), queue.lease.level.synced, False
         self.pending = b""  # changes of an earlier holder, which run in the place of the steps
         self.late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
         self.ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self.is_outdated, self._has_loaded = True, False
-        self.awaited = 0  # reads, loads or writes
+        self._awaited = 0  # reads, loads or writes
         self._all_ended: Future | None = None
         self.failure: Failure | None = None  # of one of these
 
     # -- what the steps see
 
     def open(self, key: bytes, changes: bool) -> Draft:
-        """HOT"""
+        # hot path
         held = self.used_keys.get(key) or self._use(key)
         if (draft := self.drafts.get(key)) is None:
             draft = self.drafts[key] = self._new_draft(held)
@@ -124,19 +126,19 @@ class ReadSet(Drafts):
         return draft
 
     def _use(self, key: bytes) -> UsedKey:
-        hold, bucket = self._hold, self.bucket
-        if key != hold.key and not bucket.grouped and bucket.group_of(key) != hold.key:
+        queue, bucket = self._queue, self.bucket
+        if key != queue.key and not bucket.grouped and bucket.group_of(key) != queue.key:
             raise OutOfReach(bucket, key)
-        rkey, is_read = bucket.heads[len(key)] + key, self._is_name_read and key == hold.key
-        held = self.used_keys[key] = UsedKey(self, hold, key, hold.slot, rkey, bucket, hold.level, is_read)
+        row_key, is_read = bucket.heads[len(key)] + key, self._is_name_read and key == queue.key
+        held = self.used_keys[key] = UsedKey(self, key, queue.slot, row_key, bucket, queue.lease.level, is_read)
         return held
 
     def _new_draft(self, held: UsedKey) -> Draft:
-        """HOT"""
+        # hot path
         store = self._shared.store
-        while (local := store.find(held.slot, held.rkey)) is None:
+        while (local := store.find(held.slot, held.row_key)) is None:
             self._within_step(partial(self._load, held))
-        store.pin(held.rkey)  # if the cache evicted the record, the steps would have to run again
+        store.pin(held.row_key)  # if the cache evicted the record, the steps would have to run again
         held.local = local
         if held.others and self.is_linearizable and needs_conversion(held.others) and not has_mark(local):
             record = held.others  # what a majority has, this node included
@@ -144,30 +146,34 @@ class ReadSet(Drafts):
             record = versions.merge(local, held.others) if held.others else local
         if (held.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
             raise NeedsSync
-        draft = self._held.draft_of(held, record, held.others != b"", self._hold)
+        draft = self._keys.draft_of(held, record, held.others != b"", self._queue.lease)
         draft.wall_ms = draft.now_ms = self.now_ms  # the steps may have waited
         if held.is_remnant and not is_linearizable(record) and (not self.pending if self.is_linearizable else record):
-            draft.record = self._held.without_remnant(record)
+            draft.record = self._keys.without_remnant(record)
         if self.is_linearizable and not self.pending:
-            self._held.make_linearizable(draft, held.rkey)
+            self._keys.make_linearizable(draft, held.row_key)
         return draft
 
     def _load(self, held: UsedKey) -> None:
         """B4: the first cold key brings all that the steps name, because to wait for them one by one would be slow."""
-        rkeys, slot, hold = [held.rkey], held.slot, self._hold
+        rkeys, slot, queue = [held.row_key], held.slot, self._queue
         if not self._has_loaded:
             self._has_loaded = True
-            named = (key for each in hold.running for key in (each.key, *each.step.named_keys()))
+            named = (key for each in queue.running for key in (each.key, *each.step.named_keys()))
             rkeys += (
                 self.bucket.row_key(key)
                 for key in islice(named, PACED_AT_ONCE)
-                if self.bucket.group_of(key) == hold.key
+                if self.bucket.group_of(key) == queue.key
             )
         cold = [
-            rkey for rkey in dict.fromkeys(rkeys) if rkey == held.rkey or self._shared.store.find(slot, rkey) is None
+            row_key
+            for row_key in dict.fromkeys(rkeys)
+            if row_key == held.row_key or self._shared.store.find(slot, row_key) is None
         ]
-        outcomes = wait_for_each(lambda rkey, then: self._shared.loader.load(slot, rkey, then, then), cold, len(cold))
-        if isinstance(failure := outcomes[held.rkey], Failure):
+        outcomes = wait_for_each(
+            lambda row_key, then: self._shared.loader.load(slot, row_key, then, then), cold, len(cold)
+        )
+        if isinstance(failure := outcomes[held.row_key], Failure):
             raise failure
 
     def _within_step(self, work: Work) -> None:
@@ -197,7 +203,7 @@ class ReadSet(Drafts):
     def _scan(self) -> list[bytes]:
         keys, cursor = list[bytes](), 0
         for _ in range(0, LISTED_MAX + 1, PAGE_NAMES):
-            page: Page = wait(partial(self._held.scan, cursor, PAGE_NAMES, self._hold.level, bucket=self.bucket))
+            page: Page = wait(partial(self._keys.scan, cursor, PAGE_NAMES, self._queue.lease.level, bucket=self.bucket))
             keys += [key for key, _ in page.found]
             if not (cursor := page.cursor):
                 return keys
@@ -208,7 +214,7 @@ class ReadSet(Drafts):
     def run_steps(self) -> None:
         self._begin_run(self._shared.now.wall_ms)
         if self.pending:
-            staged, evicted_upto = self._held.copying.local, self._held.evicted_upto(self._hold)
+            staged, evicted_upto = self._keys.copying.local, self._keys.evicted_upto(self._queue)
             try:
                 self.late, self.lacking, self.passed = merge_pending(self, self.pending, staged, evicted_upto)
             except Aborted as aborted:
@@ -217,9 +223,8 @@ class ReadSet(Drafts):
             self.run_on_drafts()
 
     def _begin_run(self, wall_ms: int) -> None:
-        hold = self._hold
-        assert hold.state is HELD
-        Drafts.__init__(self, hold.bucket, self._shared.now.slowest_ms if self.is_linearizable else wall_ms, wall_ms)
+        queue = self._queue
+        Drafts.__init__(self, queue.bucket, self._shared.now.slowest_ms if self.is_linearizable else wall_ms, wall_ms)
         self.drafts: dict[bytes, Draft] = {}
         self.outcomes: list[Outcome | Failure | None] = []  # None: the step runs again later
         self.unsure_steps: list[Waiting] = []  # they have used what is not read yet
@@ -229,21 +234,21 @@ class ReadSet(Drafts):
 
     def run_on_drafts(self) -> None:
         """B6: the steps behind a long one wait for the next reservation."""
-        hold, fiber = self._hold, current()
+        queue, fiber = self._queue, current()
         self.outcomes, self.unsure_steps, self._size, waits = [], [], 0, fiber.waits
-        for waiting in hold.running:
+        for waiting in queue.running:
             self._is_unsure, self._marks = False, waiting.asked.linearizable
-            outcome = self._outcome(waiting, waiting.step) if waiting.level.code == hold.level.code else None
+            outcome = self._outcome(waiting, waiting.step) if waiting.level.code == queue.lease.level.code else None
             if self.failure or self.pending or self.ends_other_lane:
                 return
-            if waiting.level.code != hold.level.code:  # it needs a linearizable reservation
+            if waiting.level.code != queue.lease.level.code:  # it needs a linearizable reservation
                 break
             self.outcomes.append(outcome)
             if self._is_unsure:
                 self.unsure_steps.append(waiting)
             if self._size > SHARED_BYTES_MAX or self.unstaged or fiber.is_long:
                 break
-        hold.keep(len(self.outcomes))
+        queue.keep(len(self.outcomes))
         self.is_confirmed = False
         if fiber.waits != waits:
             self.note_expiries()
@@ -251,41 +256,42 @@ class ReadSet(Drafts):
 
     def _has_run_abandoned_step(self) -> bool:
         """R22: a step that has waited during its run may have read its client's next write. The next run refuses it."""
-        ran = zip(self._hold.running, self.outcomes, strict=False)
+        ran = zip(self._queue.running, self.outcomes, strict=False)
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
     def adopt(self, key: bytes, record: bytes, draft: Draft) -> None:
         """Takes over the run of a short cut on this node's `record`, and the outcomes that it has left in the steps."""
         self._begin_run(draft.now_ms)
-        self.outcomes = [each.outcome for each in self._hold.running]
+        self.outcomes = [each.outcome for each in self._queue.running]
         self._adopt_key(key, record, draft)
-        if draft.receipt is not None and type(step := self._hold.running[0].step) is StepWithReceipt:
+        if draft.receipt is not None and type(step := self._queue.running[0].step) is StepWithReceipt:
             self._adopt_key(step.receipt_key, b"", draft.receipt)
 
     def _adopt_key(self, key: bytes, record: bytes, draft: Draft) -> None:
         held = self._use(key)
         held.local, held.record, held.floor, held.is_target = record, record, draft.stamp, True
-        self._shared.store.pin(held.rkey)
+        self._shared.store.pin(held.row_key)
         self.drafts[key] = draft
 
     def outdate(self, runs_fewer: bool = False) -> None:
         """`runs_fewer`: a key has changed during a pause, and could do so in each one. Few steps need no pause, or are long."""
         self.is_outdated = True
         if runs_fewer and not self.pending:
-            self._hold.keep(max(1, len(self._hold.running) // 2))
+            self._queue.keep(max(1, len(self._queue.running) // 2))
 
     def take_pending(self, changes: bytes) -> None:
         self.pending, self.is_outdated = changes, True
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
-        """The hold has the level of that lane now."""
+        """The lease has the level of that lane now."""
         self._forget_keys()
         self.ends_other_lane = self.is_outdated = True
         self.is_linearizable = self.is_sloppy = self._marks = False
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
-        """A step on one key needs no undo, so successive increments or pushes still become one change (B5). HOT"""
+        """A step on one key needs no undo, so successive increments or pushes still become one change (B5)."""
+        # hot path
         if waiting.is_abandoned():
             return Abandoned()
         try:
@@ -299,7 +305,7 @@ class ReadSet(Drafts):
         except Aborted as aborted:
             return aborted.failure
         except NeedsSync as needs:
-            self._holds.make_linearizable(waiting, self.bucket, needs.marks)
+            self._keys.terms.make_linearizable(waiting, self.bucket, needs.marks)
             return None
         except Unstaged as unstaged:
             self.unstaged = unstaged.with_traceback(None)
@@ -337,16 +343,16 @@ class ReadSet(Drafts):
     # -- after a run
 
     def survey(self, is_agreed: bool) -> Survey:
-        """HOT"""
+        # hot path
         if len(self.drafts) > PACED_AT_ONCE and not is_in_slices():
-            return self._shared.long_steps.run(self._hold.slot, self.survey, is_agreed)
+            return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
         survey = Survey(current().waits, bool(self.pending), True, [], [], [], [])
         find, evicts = self._shared.store.find, self.bucket.evicts
         for key, draft in paced_if_many(self.drafts.items()):
             survey.used.append(held := self.used_keys[key])
             if draft.sum is not None:
                 self._shared.long_steps.run(held.slot, draft.whole)
-            record = find(held.slot, held.rkey)
+            record = find(held.slot, held.row_key)
             if record is not held.local and not self._still_counts(held, record):
                 survey.is_same = False
             if draft.whole() is not held.record or draft.evicted_stamp is not None:
@@ -363,13 +369,13 @@ class ReadSet(Drafts):
 
     def all_still_count(self, used: list[UsedKey]) -> bool:
         find = self._shared.store.find
-        changed = [held for held in used if find(held.slot, held.rkey) is not held.local]
-        return all(self._still_counts(held, find(held.slot, held.rkey)) for held in changed)
+        changed = [held for held in used if find(held.slot, held.row_key) is not held.local]
+        return all(self._still_counts(held, find(held.slot, held.row_key)) for held in changed)
 
     def note_expiries(self) -> None:
         """A GET does not wait for the steps. So it may have seen a key or a field expire, which they must not bring back."""
         if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
-            self._shared.long_steps.run(self._hold.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
+            self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
 
     def _note_expiries(self, then_ms: int, now_ms: int) -> None:
         for key, draft in paced_if_many(self.drafts.items()):
@@ -409,16 +415,16 @@ class ReadSet(Drafts):
         for at, held in enumerate(unread):
             if at and not at % PACED_AT_ONCE:
                 self._shared.long_steps.pause(held.slot)
-            self.awaited += 1
+            self._awaited += 1
             if held.is_sure:
-                self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
+                self._shared.loader.load(held.slot, held.row_key, self.ended, self.failed)
             else:
-                self._held.ask_owners(held, again=held.is_read or self._asks_all_first(held))
+                self._keys.ask_owners(held, again=held.is_read or self._asks_all_first(held))
         self.wait_for_all()
 
     def _asks_all_first(self, held: UsedKey) -> bool:
         """S7: a read of fewer owners would spread an old copy, whose successor the others have evicted."""
-        if not (held.bucket.evicts and self._hold.is_exact and held.all_answered is None) or held.level.synced:
+        if not (held.bucket.evicts and self._queue.lease.is_exact and held.all_answered is None) or held.level.synced:
             return False
         topology = self._shared.topology
         owners = topology.owners[held.slot]
@@ -426,14 +432,18 @@ class ReadSet(Drafts):
         return is_settled and topology.distant.isdisjoint(owners) and all(map(self._shared.peers.is_up, owners))
 
     def share(self, lone: list[UsedKey]) -> None:
-        self.awaited += len(lone)
+        self._awaited += len(lone)
         for held in lone:
-            self._held.writes.confirm(held.key, held.record, held.level, Sharing(self, held), 0, held.bucket)
+            self._keys.writes.confirm(held.key, held.record, held.level, Sharing(self, held), 0, held.bucket)
         self.wait_for_all()
 
+    def expect(self, count: int) -> None:
+        """Notes that so many more reads, loads or writes will call `ended` or `failed`."""
+        self._awaited += count
+
     def wait_for_all(self) -> None:
-        """Raises the Failure of one of the `awaited`."""
-        if self.awaited:
+        """Waits until all that is expected has ended, and raises the Failure of any of it."""
+        if self._awaited:
             self._all_ended = Future()
             self._all_ended.get()
         if self.failure is not None:
@@ -443,32 +453,36 @@ class ReadSet(Drafts):
 
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None:
         held.is_read, held.is_alike = True, False
-        local = self._shared.store.find(held.slot, held.rkey)
+        local = self._shared.store.find(held.slot, held.row_key)
         self.is_outdated |= not is_same_record(local, held.local)  # the run has not used what was read
         if record and not is_same_record(local or b"", record):
             held.others, self.is_outdated = record, True
-            self._held.holding.add(self)
-        if record and held.key == self._hold.key:
-            held.is_remnant |= self._hold.is_remnant
+            self._keys.holding.add(self)
+        if record and held.key == self._queue.key:
+            held.is_remnant |= self._is_name_remnant
         self.is_outdated |= is_second or held.has_votes or held.is_remnant
         self.ended()
 
     def note_fallback(self) -> None:
         if not self.is_sloppy:
             self.is_sloppy = self.is_outdated = True
-            self._hold.fallback_counted(0)
+            self._queue.note_fallback()
 
-    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
-        self._held.racing_sets.raise_set(held, record, written)
+    def acknowledged(self, held: UsedKey, owner: bytes, batch_id: int, term: int) -> None:
+        if held.key == self._queue.key:
+            self._queue.lease.note_acknowledgement(owner, batch_id, term)
+
+    def raise_set(self, held: LeasedKey, record: bytes, written: bytes) -> None:
+        self._keys.racing_sets.raise_set(held, record, written)
 
     def failed(self, error: Failure) -> None:
         self.failure = error
         self.ended()
 
     def ended(self) -> None:
-        assert self.awaited > 0
-        self.awaited -= 1
-        if not self.awaited and self._all_ended is not None:
+        assert self._awaited > 0
+        self._awaited -= 1
+        if not self._awaited and self._all_ended is not None:
             self._all_ended.set()
 
     def let_go(self) -> None:
@@ -478,7 +492,7 @@ class ReadSet(Drafts):
         del self._before_scan
 
     def _forget_keys(self) -> None:
-        self._held.holding.discard(self)
+        self._keys.holding.discard(self)
         for held in self.used_keys.values():
-            self._shared.store.unpin(held.rkey)
+            self._shared.store.unpin(held.row_key)
         self.used_keys, self.drafts = {}, {}

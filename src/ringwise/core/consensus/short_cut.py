@@ -1,4 +1,4 @@
-"""Runs steps on one reserved key, without a proposer. That halves their cost, whether they are fenced (R11) or agreed (R12).
+"""Runs steps on one leased key, without a proposer. That halves their cost, whether they are fenced (R11) or agreed (R12).
 
 Invariant: nothing comes between the read of the key and the write or the accept. So if the steps have had to wait, for a page or
 for a slice, a proposer (proposer.py) takes over their run, and checks it.
@@ -6,9 +6,8 @@ for a slice, a proposer (proposer.py) takes over their run, and checks it.
 
 from __future__ import annotations
 
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import Hold, Holds
-from ringwise.core.consensus.proposer import Proposer
+from ringwise.core.consensus.key_queue import End, KeyQueue
+from ringwise.core.consensus.proposer import Proposers
 from ringwise.core.consensus.read_set import CHANGES_BYTES_MAX
 from ringwise.core.consensus.step_records import size_of_change
 from ringwise.core.errors import Abandoned, Failure, Interrupted
@@ -19,25 +18,25 @@ from ringwise.core.operations.group import OutOfReach
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 
 
-def needs_fiber(hold: Hold, record: bytes) -> bool:
-    """Whether its steps may have to wait. To start one takes a twelfth of an INCR. HOT"""
-    for each in hold.running:
+def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
+    """Returns whether the running steps may have to wait. To start a fiber takes a twelfth of an INCR."""
+    # hot path
+    for each in queue.running:
         if not each.step.is_brief:
             return True
     return type(record) is not bytes
 
 
 class ShortCut(NodeProtocol):
-    """For the holds of this node."""
-
-    def __init__(self, shared: SharedState, holds: Holds, keys: HeldKeys) -> None:
+    def __init__(self, shared: SharedState, proposers: Proposers) -> None:
         super().__init__(shared)
-        self._holds, self._keys = holds, keys
+        self._proposers = proposers
 
-    def run_steps(self, hold: Hold, draft: Draft, fiber: Fiber | None) -> bytes | None:
-        """Returns the record after them; None if the key was not enough. A mistake in one must not cost the others. HOT"""
+    def run_steps(self, queue: KeyQueue, draft: Draft, fiber: Fiber | None) -> bytes | None:
+        """Runs the steps, and returns the record after them, or None if they need a proposer. A step fails by itself."""
+        # hot path
         record = draft.whole()
-        for each in hold.running:
+        for each in queue.running:
             before = b"" if each.step.name == COMMANDS else draft.whole()
             try:
                 if each.is_abandoned():
@@ -48,24 +47,21 @@ class ShortCut(NodeProtocol):
             except MISTAKES as mistake:
                 each.outcome = failure_of(mistake, self._conditions)
             except OutOfReach as beyond:
-                if not beyond.key or hold.bucket.group_of(beyond.key) == hold.key:
+                if not beyond.key or queue.bucket.group_of(beyond.key) == queue.key:
                     return None
-                each.outcome = beyond.failure  # a proposer could not reach that key either
+                each.outcome = beyond.failure  # A proposer could not reach that key either.
             except Interrupted:
                 return None
             if fiber is not None and fiber.is_long:
-                hold.keep(hold.running.index(each) + 1)
+                queue.keep(queue.running.index(each) + 1)
                 break
         after = draft.whole()
         return None if draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX else after
 
-    def give_way(self, hold: Hold, key: bytes, record: bytes, draft: Draft | None, is_read: bool) -> None:
-        """Starts the proposer. `draft`: what the steps have made of this node's `record`; None if they have to run again."""
-        proposer = Proposer(self._holds, self._keys, self._shared, hold, is_read)
+    def give_way(
+        self, queue: KeyQueue, key: bytes, record: bytes, draft: Draft | None, is_read: bool, then: End
+    ) -> None:
+        """Hands the steps to a proposer. `draft` is what they have made of this node's `record`, or None if they run again."""
         if draft is None:
-            hold.widen()
-        else:
-            proposer.reads.adopt(key, record, draft)
-        for each in hold.running:
-            each.outcome = b""
-        self._shared.fibers.start(proposer.run)
+            queue.widen()
+        self._proposers.start(queue, is_read, then, None if draft is None else (key, record, draft))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.consensus.hold import HeldKey
+from ringwise.core.consensus.leased_key import LeasedKey
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
@@ -32,23 +32,23 @@ def exists(record: bytes, wall_ms: int) -> bool:
     return versions.visible_version(head_of(record), wall_ms) is not None
 
 
-def small_row(held: HeldKey, after: bytes) -> Row | None:
+def small_row(held: LeasedKey, after: bytes) -> Row | None:
     """The change as other owners get it; None if it is large. Raises PageUnreadable. HOT"""
     base, sent = held.record[:CHECKSUM_BYTES], after
     if type(after) is not bytes:
         if type(after) is LargeString or size_of_change(held.record, after) > CHANGE_BYTES_MAX:
             return None
         base, sent = collection_sync.as_sent(base, after)
-    return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (held.slot, held.rkey, base, sent)
+    return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (held.slot, held.row_key, base, sent)
 
 
-def sent_row(slot: int, rkey: bytes, record: bytes, after: bytes) -> Row:
+def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
     """Returns a change of any size for owners that have `record`. It may pause, and raises PageUnreadable. HOT"""
     if type(after) is bytes:
-        return slot, rkey, record[:CHECKSUM_BYTES], after
+        return slot, row_key, record[:CHECKSUM_BYTES], after
     encode_if_whole(record, after)
     bridge(record, after)
-    return slot, rkey, *collection_sync.as_sent(record[:CHECKSUM_BYTES], after)
+    return slot, row_key, *collection_sync.as_sent(record[:CHECKSUM_BYTES], after)
 
 
 def encode_if_whole(record: bytes, after: bytes) -> None:

@@ -7,7 +7,7 @@ from typing import Protocol, TypeAlias
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.hold import SECOND_READ, HeldKey, Hold
+from ringwise.core.consensus.leased_key import SECOND_READ, LeasedKey
 from ringwise.core.consistency import Level
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.data.strings.large_string import LargeString
@@ -20,17 +20,17 @@ class Group(Protocol):
 
     def note_fallback(self) -> None: ...
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
-    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None: ...
+    def raise_set(self, held: LeasedKey, record: bytes, written: bytes) -> None: ...
+    def acknowledged(self, held: UsedKey, owner: bytes, batch_id: int, term: int) -> None: ...
     def failed(self, error: Failure) -> None: ...
     def ended(self) -> None: ...
 
 
-class UsedKey(Struct, HeldKey, eq=False):
+class UsedKey(Struct, LeasedKey, eq=False):
     _group: Group
-    _hold: Hold
     key: bytes
     slot: int
-    rkey: bytes
+    row_key: bytes
     bucket: Bucket
     level: Level
     is_read: bool
@@ -74,8 +74,7 @@ class UsedKey(Struct, HeldKey, eq=False):
         self._group.found(self, record, index == SECOND_READ)
 
     def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
-        if self.key == self._hold.key:
-            self._hold.acknowledged(owner, batch_id, term)
+        self._group.acknowledged(self, owner, batch_id, term)
 
     def hides(self, record: bytes, written: bytes) -> None:
         self._group.raise_set(self, record, written)

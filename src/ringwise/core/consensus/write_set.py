@@ -2,180 +2,144 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import WRITING, Hold, Undecided
+from ringwise.core.consensus.key_queue import KeyQueue, Undecided
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.read_set import ReadSet
-from ringwise.core.consensus.step_records import encode_if_whole, to_store
+from ringwise.core.consensus.step_records import encode_if_whole
 from ringwise.core.consensus.used_key import Afters, UsedKey
 from ringwise.core.consistency import SYNCED, without_fallbacks
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
-from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.linearizable import has_mark, refuses
+from ringwise.core.data.merging.linearizable import has_mark
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.errors import Busy, Flushed
+from ringwise.core.errors import Flushed
 from ringwise.core.local.proposals import Proposals
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
-
-NOT_STORED = "a key has changed its kind meanwhile; try again"
 
 
 class WriteSet:
-    """Of the last run. A failure is raised."""
+    """The changes of the last run. Its methods may wait, and raise a Failure."""
 
-    may_take_effect = False  # so a failure leaves the outcome unknown
+    may_take_effect = False  # So a failure leaves the outcome unknown.
+    is_writing = False  # The changes are chosen, or their write has begun.
+    written = b""  # This is as in `Ending`.
 
-    def __init__(self, reads: ReadSet, keys: HeldKeys, shared: SharedState, hold: Hold) -> None:
-        self._reads, self._keys, self._shared, self._hold = reads, keys, shared, hold
+    def __init__(self, reads: ReadSet, keys: LeasedKeys, shared: SharedState, queue: KeyQueue) -> None:
+        self._reads = reads
+        self._keys = keys
+        self._shared = shared
+        self._queue = queue
         self._afters: Afters = []
         self._changed: Afters = []
-        self.chunk = reads.pending  # for the accept; b"" if there is nothing to agree on
-        self.proposed: Proposals = {}  # empty if the changes are those of an earlier holder
-        self.is_alike = True  # the other owners can store the chunk at once
+        self.chunk = reads.pending  # The owners are asked to accept this. It is empty if there is nothing to agree on.
+        self.proposed: Proposals = {}  # It is empty if the changes are those of an earlier leaseholder.
+        self.is_alike = True  # The other owners can store the chunk at once.
 
     def gather(self, used: list[UsedKey], is_agreed: bool) -> None:
-        """It may pause."""
+        """Collects the changes of these keys. It may pause."""
         reads, rows = self._reads, []
-        for held in paced_if_many(used):
-            self._afters.append((held, after := self._keys.with_tombstone(reads.drafts[held.key])))
-            if after is held.record:
+        for key in paced_if_many(used):
+            after = self._keys.with_tombstone(reads.drafts[key.key])
+            self._afters.append((key, after))
+            if after is key.record:
                 continue
-            self._changed.append((held, after))
-            encode_if_whole(held.record, after)
+            self._changed.append((key, after))
+            encode_if_whole(key.record, after)
             if is_agreed and not reads.pending:
-                rows.append(self._row(held, after))
-                self.proposed[held.rkey] = held.record, after
+                rows.append(self._row(key, after))
+                self.proposed[key.row_key] = key.record, after
         if rows:
             self.chunk = encode_chunk(*zip(*rows, strict=True))
         self.is_alike &= len(used) <= PACED_AT_ONCE
 
-    def _row(self, held: UsedKey, after: bytes) -> Row:
-        self.is_alike &= held.is_alike
+    def _row(self, key: UsedKey, after: bytes) -> Row:
+        self.is_alike &= key.is_alike
         if type(after) is bytes:
-            return held.slot, held.rkey, held.record[:CHECKSUM_BYTES], after
-        bridge(held.record, after)
-        base, sent = collection_sync.as_sent(held.base_of(after), after)
-        self.is_alike &= base != OFFERED  # an owner without the copy would store the rest
-        return held.slot, held.rkey, base, sent
+            return key.slot, key.row_key, key.record[:CHECKSUM_BYTES], after
+        bridge(key.record, after)
+        base, sent = collection_sync.as_sent(key.base_of(after), after)
+        self.is_alike &= base != OFFERED  # An owner without the copy would store the rest.
+        return key.slot, key.row_key, base, sent
 
     def is_admitted(self) -> bool:
-        """After the accept, it is too late to refuse the write. False if it has had to wait."""
-        return not self._changed or self._batch_for([self._changed[0][0]]) is not None
-
-    def _batch_for(self, changed: Collection[UsedKey]) -> WriteBatch | None:
-        """None if it has had to wait."""
+        """Raises the reason why the write would be refused, which is too late after the accept. Returns False after a wait."""
+        if not self._changed:
+            return True
+        key = self._changed[0][0]
         reads = self._reads
-        reads.awaited += 1
-        if (batch := self._keys.batch_for_all(changed, reads.ended, is_chosen=self._hold.state is WRITING)) is None:
-            reads.wait_for_all()
-        else:
-            reads.awaited -= 1
-        return batch
+        reads.expect(1)
+        if is_admitted := self._keys.admits(key, reads.ended, key):
+            reads.ended()
+        reads.wait_for_all()
+        return is_admitted
 
     def undecided(self) -> Undecided | None:
-        """What an inquiry can ask for, if the accept or the write has failed."""
+        """Returns the change for which an inquiry can ask, after the accept or the write has failed."""
         if not self.proposed:
             return None
-        held, after = self._changed[0]
-        is_traceable = self._hold.state is WRITING or held.rkey in self._keys.writes.batches.proposed
-        return Undecided(held.key, held.rkey, held.record, after, is_traceable)
+        key, after = self._changed[0]
+        is_traceable = self.is_writing or key.row_key in self._shared.proposals
+        return Undecided(key.key, key.row_key, key.record, after, is_traceable)
+
+    def note_unknown_accept(self) -> None:
+        self.may_take_effect = True
 
     def store_chosen(self, stored_at: NodeId) -> None:
-        self._hold.begin_writing()
-        self.may_take_effect = bool(self.proposed or self._reads.pending)
-        level = without_fallbacks(self._hold.level)
-        if self._reads.pending and any(has_mark(after) for _, after in self._afters):
+        """Stores changes that a majority has accepted. `stored_at` is an owner that has done so already, or b""."""
+        reads = self._reads
+        self.is_writing = True
+        self.may_take_effect = bool(self.proposed or reads.pending)
+        level = without_fallbacks(self._queue.lease.level)
+        if reads.pending and any(has_mark(after) for _, after in self._afters):
             level = SYNCED
-        for held, _ in self._afters:  # the step is settled only when owners have it, and a fallback node may be faster
-            held.level = level
-        for rkey, state in self._reads.late.items():
-            self._shared.late_writes.keep(rkey, state)
+        for key, _ in self._afters:  # The step is settled only when owners have it, and a fallback node may be faster.
+            key.level = level
+        for row_key, state in reads.late.items():
+            self._shared.late_writes.keep(row_key, state)
         self.store(stored_at)
 
     def store(self, stored_at: NodeId) -> None:
-        """As ordinary records, at W owners. Chosen changes stay pending until all are stored, so very many can go in parts."""
-        hold, left = self._hold, self._afters
-        at_once = PACED_AT_ONCE if hold.state is WRITING else len(left)
+        """Brings the changes to W owners. Chosen ones stay pending until all are stored, so very many can go in several turns."""
+        queue, left = self._queue, self._afters
+        at_once = PACED_AT_ONCE if self.is_writing else len(left)
         while True:
-            if self._store(left[:at_once], stored_at):
+            if self._begin_writes(left[:at_once], stored_at):
                 self._reads.wait_for_all()
                 if not (left := left[at_once:]):
                     return
-                self._shared.long_steps.pause(hold.slot)
-            if hold.rkey[:BUCKET_BYTES] not in self._shared.buckets.live:
+                self._shared.long_steps.pause(queue.slot)
+            if queue.row_key[:BUCKET_BYTES] not in self._shared.buckets.live:
                 raise Flushed
             stored_at = b""
 
-    def _store(self, afters: Afters, stored_at: NodeId) -> bool:
-        """Returns False if it has had to wait, and has stored nothing."""
-        hold, keys, reads, present = self._hold, self._keys, self._reads, dict[UsedKey, bytes]()
-        for held, after in afters:
-            if after is not held.record:
-                if (record := self._shared.store.find(held.slot, held.rkey)) is None:  # a pin does not keep "absent"
-                    self._shared.loader.wait_for(held.slot, held.rkey)
-                    return False
-                present[held] = record
-        try:
-            states = {held: self._merged(held, present[held], after) for held, after in afters if held in present}
-        except PageUnreadable as fault:
-            raise fault.failure from None
-        if present:
-            if (batch := self._batch_for(present)) is None:
+    def _begin_writes(self, afters: Afters, stored_at: NodeId) -> bool:
+        """Begins the writes of some keys. Returns False if it has had to wait, and has stored nothing."""
+        keys, reads, queue = self._keys, self._reads, self._queue
+        changes = [(key, key.local, after) for key, after in afters if after is not key.record]
+        for key, _, _ in changes:
+            if self._shared.store.find(key.slot, key.row_key) is None:  # A pin does not keep "absent" in memory.
+                self._shared.loader.wait_for(key.slot, key.row_key)
                 return False
-            self._write(batch, stored_at, present, states)
-        hold.begin_writing()
-        for held, after in afters:
-            if (held not in present or type(held.record) is not bytes) and held.record and keys.is_on_too_few(held):
-                reads.awaited += 1
-                keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
-            if held in present and held.key == hold.key:
-                hold.begin_writing(after[:CHECKSUM_BYTES])
-        if keys.acceptor.reservations.with_sets or reads.pending:
-            self._raise_sets(afters)
+        if changes:
+            reads.expect(len(changes))
+            if not keys.chosen.store(changes, stored_at, queue.lease.began_ms, reads.ended, self.is_writing):
+                reads.expect(1 - len(changes))  # Only one outcome comes then.
+                reads.wait_for_all()
+                return False
+            self.may_take_effect = True
+        self.is_writing = True
+        for key, after in afters:
+            is_changed = after is not key.record
+            # R2: W owners need all that the replies rest on. A write has only the changes of a large record.
+            if (not is_changed or type(key.record) is not bytes) and key.record and keys.is_on_too_few(key):
+                reads.expect(1)
+                keys.writes.confirm(key.key, after, key.level, key, 0, key.bucket)
+            if is_changed and key.key == queue.key:
+                self.written = after[:CHECKSUM_BYTES]
+            if reads.pending and key.row_key in reads.passed:
+                keys.racing_sets.raise_passed_set(key, after)
         return True
-
-    def _merged(self, held: UsedKey, present: bytes, after: bytes) -> bytes:
-        """A plain SET may have changed this node's own record while the owners agreed."""
-        has_changed = present is not held.local
-        if has_changed and refuses(present, after):
-            raise Busy(NOT_STORED)
-        state = to_store(held.local, present, after) if has_changed or type(after) is not bytes else after
-        if has_changed or held.others or self._reads.pending:
-            self._shared.late_writes.keep_replaced(held.rkey, state, present)
-        return state
-
-    def _write(
-        self, batch: WriteBatch, stored_at: NodeId, present: dict[UsedKey, bytes], states: dict[UsedKey, bytes]
-    ) -> None:
-        hold, batches = self._hold, self._keys.writes.batches
-        if stored_at and batch.local and batch.need > 1:
-            batch = batches.open_apart(batch, stored_at)
-        elif not batch.local and self._shared.topology.stores(hold.peer, hold.slot):
-            batch = batches.open_apart(batch, b"")  # T4: it has begun to give up its place, and still has a vote
-        hold.begin_writing()
-        self.may_take_effect, first = True, len(batch.rows)
-        self._reads.awaited += len(states)
-        for held, state in states.items():
-            batches.add(batch, held.slot, held.rkey, present[held], state, held, 0)
-            if batch.local:
-                batches.proposed.pop(held.rkey, None)
-        if len(states) > 1:
-            batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
-
-    def _raise_sets(self, afters: Afters) -> None:
-        """R11: the plain SETs that the changes would hide are written again."""
-        reservations, racing_sets = self._keys.acceptor.reservations, self._keys.racing_sets
-        for held, after in afters:
-            if after is not held.record and (
-                overlapping := reservations.overlapping_set(held.rkey, self._hold.began_ms)
-            ):
-                racing_sets.raise_set(held, overlapping, after)
-            if self._reads.pending and held.rkey in self._reads.passed:
-                racing_sets.raise_passed_set(held, after)

@@ -15,7 +15,7 @@ from typing import TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.consistency import Level
-from ringwise.core.leases.holder import Claim, Reserving
+from ringwise.core.leases.holder import Lease, Leases
 
 # Gets the call that ends its exclusion, and may make it more than once.
 Start: TypeAlias = Callable[[Callable[[], None]], None]
@@ -24,8 +24,8 @@ Start: TypeAlias = Callable[[Callable[[], None]], None]
 class Exclusions:
     """The commands of this node that wait for an exclusion, or hold one."""
 
-    def __init__(self, me: NodeId, reserving: Reserving) -> None:
-        self.me, self.reserving = me, reserving
+    def __init__(self, me: NodeId, leases: Leases) -> None:
+        self.me, self.leases = me, leases
         self.queues: dict[bytes, _Queue] = {}
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
@@ -34,17 +34,25 @@ class Exclusions:
         if name in self.queues:
             self.queues[name].waiting.append((level, start))
         else:
-            queue = self.queues[name] = _Queue(self, bucket.slot_of(key), name, (level, start))
+            lease = Lease(self.leases, self._take_answer, self.me, bucket.slot_of(key), name)
+            queue = self.queues[name] = _Queue(self, lease, (level, start))
+            queue.begin()
+
+    def _take_answer(self, lease: Lease, is_granted: bool) -> None:
+        queue = self.queues[lease.row_key]
+        if is_granted:
+            queue.held()
+        else:
             queue.begin()
 
     def is_queued(self, key: bytes, bucket: Bucket) -> bool:
         """Returns whether the last command that has asked for it waits for another one."""
         queue = self.queues.get(bucket.row_key(b"", key))
-        return queue is not None and (len(queue.waiting) > 1 or self.reserving.is_queued(queue))
+        return queue is not None and (len(queue.waiting) > 1 or self.leases.is_queued(queue.lease))
 
     def renew(self, key: bytes, bucket: Bucket) -> None:
         """For the command that holds the exclusion. Without this, it ends after a request timeout."""
-        self.reserving.renew(self.queues[bucket.row_key(b"", key)])
+        self.leases.renew(self.queues[bucket.row_key(b"", key)].lease)
 
 
 class _State(Enum):
@@ -53,10 +61,10 @@ class _State(Enum):
     HELD = auto()  # by the first command that waits
 
 
-class _Queue(Claim):
-    def __init__(self, exclusions: Exclusions, slot: int, name: bytes, first: tuple[Level, Start]) -> None:
-        self._queues, self.reserving = exclusions.queues, exclusions.reserving
-        self.peer, self.slot, self.rkey, self.tries = exclusions.me, slot, name, 0
+class _Queue:
+    def __init__(self, exclusions: Exclusions, lease: Lease, first: tuple[Level, Start]) -> None:
+        self._queues, self._leases = exclusions.queues, exclusions.leases
+        self.lease = lease
         self.waiting = deque([first])  # one for each connection at most (B2)
         self._state = _State.RELEASED
         self._ended = 0  # commands behind which the name has still to be reserved again
@@ -65,9 +73,9 @@ class _Queue(Claim):
         assert self._state is not _State.HELD, "only its command ends an exclusion"
         if self.waiting:
             self._state = _State.RESERVING
-            self.reserving.reserve(self, self.waiting[0][0])
+            self._leases.acquire(self.lease, self.waiting[0][0])
         else:
-            del self._queues[self.rkey]
+            del self._queues[self.lease.row_key]
 
     def held(self) -> None:
         assert self._state is _State.RESERVING
@@ -81,8 +89,9 @@ class _Queue(Claim):
         assert self._state is _State.HELD
         self._state = _State.RELEASED
         self.waiting.popleft()
-        self.reserving.release(self)
-        self.tries, self._ended = 0, self._ended + 1
+        self.lease.forget_tries()
+        self._leases.release(self.lease)
+        self._ended += 1
         if self._ended == 1:  # commands that end at once follow each other in this loop, and not in ever deeper calls
             while self._ended:
                 self.begin()

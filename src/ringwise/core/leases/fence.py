@@ -1,41 +1,89 @@
-"""The fence of a key (R11): an update succeeds only if a majority of the owners *vouches* that no other one ran beside it.
+"""The fence of a key (R11): an update succeeds only if a majority of the owners confirms that no other one ran beside it.
 
-An owner vouches after a majority has the write, in one of two ways:
+An owner confirms the lease after a majority has the write, in one of two ways:
 
-* Its grant still stands. So the next holder will read after this moment, and see the write.
-* It has exactly the written record. Then it ends the grant of any other holder, which may have read before.
+* Its grant still stands. So the next leaseholder will read after this moment, and see the write.
+* It has exactly the written record. Then it ends the grant of any other leaseholder, which may have read before.
 
-With three owners, the acknowledgement of the write says the first (consensus/hold.py). This module asks in all other cases.
+With three owners, the granting owner's acknowledgement of the write says the first. In all other cases, the owners are asked.
 tests/core/leases/test_late_holder_model.py checks these rules.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import NamedTuple, TypeAlias
 
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.errors import Failure, Overtaken, UnknownOutcome
 from ringwise.core.leases.granter import Reservations
-from ringwise.core.leases.holder import Claim
+from ringwise.core.leases.holder import Lease
 from ringwise.core.leases.poll import Poll, Polls
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, Vouch, Vouched, encode
 
+Then: TypeAlias = Callable[[Failure | None], None]
 
-class Fence(Poll):
-    """Asks the owners about one write. `then` gets None if it has succeeded."""
 
-    def __init__(
-        self, polls: Polls, claim: Claim, local: Reservations, written: bytes, then: Callable[[Failure | None], None]
-    ) -> None:
-        super().__init__(polls, claim.slot, claim.level)
-        question = Vouch(self.id, claim.slot, claim.rkey, written)
-        self.frame, self._then = encode(question), then
-        if self.replicas.is_majority([claim.peer, *self._peers.up(self.replicas.writers)]):
-            self.ask(claim.owners)
-        else:  # some that count as late have just acknowledged the write
+class _Write(NamedTuple):
+    """A write that W owners have."""
+
+    lease: Lease
+    checksum: bytes
+    stored_ms: float
+    then: Then
+
+
+class Fences(NodeProtocol):
+    """Finds out whether the leases of this node have outlasted their writes."""
+
+    def __init__(self, shared: SharedState, polls: Polls, local: Reservations) -> None:
+        super().__init__(shared)
+        self._polls = polls
+        self._local = local
+        self._awaiting: dict[Lease, _Write] = {}  # The granting owner has not acknowledged these yet.
+        self._deadlines = self._timers.watch(self._awaiting, self._config.hedge_ms, self._check_granter)
+
+    def check(self, lease: Lease, checksum: bytes, then: Then) -> None:
+        """Checks the write with this checksum. `then` gets None if it has succeeded, now or later."""
+        # hot path
+        if lease.is_safe():
+            then(None)
+        elif lease.is_confirmed is None:
+            write = self._awaiting[lease] = _Write(lease, checksum, self._now.now_ms, then)
+            lease.wait_for_granter(partial(self._go_on, write))
+            self._deadlines.note_new()
+        else:
+            _Question(self._polls, lease, self._local, checksum, then)
+
+    def _check_granter(self, write: _Write) -> float:
+        """Asks the other owners in the place of a granting owner that is slow."""
+        if self._now.now_ms < (due_ms := write.stored_ms + self._hedge_ms(write.lease.owners)):
+            return due_ms
+        write.lease.give_up_granter()
+        return inf
+
+    def _go_on(self, write: _Write) -> None:
+        del self._awaiting[write.lease]
+        self.check(write.lease, write.checksum, write.then)
+
+
+class _Question(Poll):
+    """Asks the owners about one write."""
+
+    def __init__(self, polls: Polls, lease: Lease, local: Reservations, checksum: bytes, then: Then) -> None:
+        super().__init__(polls, lease.slot, lease.level)
+        question = Vouch(self.id, lease.slot, lease.row_key, checksum)
+        self.frame = encode(question)
+        self._then = then
+        if self.replicas.is_majority([lease.peer, *self._peers.up(self.replicas.writers)]):
+            self.ask(lease.owners)
+        else:  # Some owners that count as late have just acknowledged the write.
             self.ask(filter(self.replicas.has_vote, self.replicas.writers), even_late=True)
-        self.note(claim.peer, local.vouch(claim.peer, question))
+        self.note(lease.peer, local.vouch(lease.peer, question))
 
     def answer(self, link: Link, message: Answer) -> None:
         self._peers.answered(link.peer, self.id)

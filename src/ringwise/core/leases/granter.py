@@ -158,11 +158,15 @@ class Reservations(NodeProtocol):
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
         """Calls `then`, now or later, when the node should not keep the reservation of a grouped bucket any longer (R12)."""
-        holder = self._holders.get(name)
-        if holder is None or holder[0].peer != peer or self._queues.get(name) or name in self._between:
-            then()
-        else:
+        if self.may_keep(peer, name):
             self._kept[slot] = then
+        else:
+            then()
+
+    def may_keep(self, peer: NodeId, name: bytes) -> bool:
+        """Returns whether the node holds the key, and nobody waits for it."""
+        holder = self._holders.get(name)
+        return holder is not None and holder[0].peer == peer and not (self._queues.get(name) or name in self._between)
 
     def _want(self, slot: int) -> None:
         if slot in self._kept:

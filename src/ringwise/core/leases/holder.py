@@ -1,12 +1,12 @@
-"""A coordinator's part in reservations (R11): it reserves a key at a majority of its owners, itself included.
+"""A coordinator's part in leases (R11): it acquires the lease of a key from a majority of its owners, itself included.
 
 It asks them one after another, in the order of their ids. So no two coordinators wait for each other, and they are served in the
 order in which they come. With three owners, one of the two is this node, so that takes one round trip. The grants have the
-checksums of the owners: if they agree, the steps that were waiting when they were asked for need no other read. A claim whose
-steps have to be agreed also asks for a promise (consensus/fast_path.py).
+checksums of the owners: if they agree, the steps that were waiting when they were asked for need no other read. If the steps
+have to be agreed, the request also asks for a promise (consensus/fast_path.py).
 
-Nothing is applied before all are held. So a coordinator can give up an owner that is slow or dead, and begin again.
-tests/core/leases/test_reservation_model.py checks these rules.
+Nothing is applied before all owners have granted the lease. So a coordinator can give up an owner that is slow or dead, and
+begin again. tests/core/leases/test_reservation_model.py checks these rules.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from msgspec import Struct
 from ringwise.core import turn_end
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EACH, MAJORITY, Level
+from ringwise.core.data.record import UNKNOWN
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -29,78 +30,164 @@ from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, Settled, SettledStep, Vouch, encode
 from ringwise.core.peers.topology_sync import sync_topology
 
-KEYS_MAX = 500  # that a frame reserves, and as many that it releases (B3)
+KEYS_MAX = 500  # A frame asks for so many leases, and releases as many (B3).
 CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the nearest
 
 
 class Prepare(Struct, gc=False):
-    """One that travels with a reservation (R12), until its ballot is used or withdrawn."""
+    """A Paxos prepare that travels with the request for a lease (R12), until its ballot is used or withdrawn."""
 
-    key: bytes  # that the steps will use
-    rkey: bytes
-    settled: bytes  # the last ballot of its group that this node knew to be so
-    is_synced: bool  # they are linearizable
+    key: bytes  # The steps will use this key.
+    row_key: bytes
+    settled: bytes  # This is the last ballot of its group that this node knew to be settled.
+    is_synced: bool  # The steps are linearizable.
     receipt: bytes = b""  # The first step has a receipt with this row key. An owner that has it promises nothing (R19).
-    peer: NodeId = b""  # this and the following are set when it is sent
+    peer: NodeId = b""  # This and the next two are set when it is sent.
     ballot: bytes = b""
     asked_ms: float = 0.0
-    checksum: bytes = b""  # of the key, as the promise has told it
+    checksum: bytes = b""  # The promise has told this checksum of the key.
 
 
-# The owners to reserve at, whether their checksums are a read, `Claim.is_exact`, and whether a prepare may travel with the claim.
+# The owners to ask, whether their checksums are a read, `Lease.is_exact`, and whether a prepare may travel with the request.
 _Choice: TypeAlias = tuple[Sequence[NodeId], bool, bool, bool]
 
 
-class Claim:
-    """The reservation of one key by this node. A subclass says what it is for."""
+class Lease:
+    """This node's lease of one key or group. It can be acquired again after each release. Only this file changes it."""
 
+    # A Struct would take five times as long to set a field.
     __slots__ = (
-        "asked", "began_ms", "epoch", "grant", "has_lapsed", "is_exact", "level", "owners", "peer", "prepare",
-        "renewed_ms", "renewed_stamp", "request", "reserving", "rkey", "slot", "told", "tries",
+        "_leases", "_when_confirmed", "are_records_equal", "asked", "barrier_stamp", "began_ms", "epoch", "grant", "has_lapsed",
+        "is_confirmed", "is_doubted", "is_exact", "is_held", "keeps", "level", "owners", "peer", "prepare", "renewed_ms",
+        "renewed_stamp", "request", "row_key", "slot", "then", "told", "tries", "was_queued",
     )  # fmt: skip
 
-    reserving: Reserving
-    slot: int
-    rkey: bytes
-    tries: int  # that a slow owner has ended
-    peer: NodeId  # this node
-    id = 0
-    epoch: int  # it and the following are set by `Reserving.reserve`
+    id = 0  # The granter on this node needs one.
+    # These are set while it is acquired:
     level: Level
+    epoch: int
     began_ms: float
     renewed_ms: float
-    renewed_stamp: int  # the same by the hybrid clock, which also tells of a pause within a turn
-    is_exact: bool  # its level reads and writes a majority, and it must not run beside another holder
-    has_lapsed: bool  # at this node
-    grant: tuple[NodeId, int, int]  # the last one of another owner: with the id of the request, and its term
+    renewed_stamp: int  # This is the same time by the hybrid clock, which also tells of a pause within a turn.
+    is_exact: bool  # Its level reads and writes a majority, and it must not be used beside another leaseholder.
+    has_lapsed: bool  # This node's own grant has ended early.
     owners: Sequence[NodeId]
-    asked: int  # how many of them
-    request: _Request | None  # to the last of these
-    told: tuple[bytes | None, ...]  # the checksums of the others; None: the owners have to be read
-    prepare: Prepare | None  # once the claim is held, the other owner has promised its ballot
+    asked: int  # So many of the owners were asked.
+    grant: tuple[NodeId, int, int]  # This is the last one of another owner, with the id of the request and its term.
+    told: tuple[bytes | None, ...]  # These are the checksums of the others. With None, the owners have to be read.
+    prepare: Prepare | None  # Once the lease is granted, the other owner has promised this ballot.
+    was_queued: bool  # It has waited for another leaseholder.
+    # These tell what has happened since:
+    barrier_stamp: int  # The write barrier has given the steps this stamp.
+    are_records_equal: bool  # The grants have told the checksum of this node's record.
+    is_doubted: bool  # A grant has told that the write of an earlier leaseholder may still come.
+    is_confirmed: bool | None  # The other owner's grant stood when it stored the write. None means not yet known.
+    keeps: bool  # It is not released after these steps.
 
-    def granted(self, slot: int, rkey: bytes) -> None:
-        self.note_queued()
-        self.reserving.go_on(self)
+    def __init__(
+        self, leases: Leases, then: Callable[[Lease, bool], None], me: NodeId, slot: int, row_key: bytes
+    ) -> None:
+        """`then` hears whether the lease was granted. If it was not, it has to be asked for again."""
+        # hot path
+        self._leases = leases
+        self.then = then
+        self.peer = me
+        self.slot = slot
+        self.row_key = row_key
+        self.request: _Request | None = None  # This one went to the last owner that was asked.
+        self.tries = 0  # So many have ended because of a slow owner.
+        self.is_held = False  # All its owners have granted it.
+        self._when_confirmed: Callable[[], None] | None = None
 
-    def note_queued(self) -> None:
-        """An owner has granted it after a wait."""
+    # -- for the granter on this node
+
+    def granted(self, slot: int, row_key: bytes) -> None:
+        self.was_queued = True
+        self._leases.go_on(self)
 
     def lapse(self) -> None:
         self.has_lapsed = True
 
+    # -- for its steps
+
     def note_arrival(self) -> None:
-        """One more step waits for it. An owner that was asked before may lack a write which that step has to see."""
+        """Notes one more waiting step. An owner that was asked before may lack a write which that step has to see."""
         if None not in self.told and (self.told or (self.request is not None and self.request.id)):
             self.told += (None,)
 
-    def held(self) -> None:
-        """All of its owners have granted it."""
-        raise NotImplementedError
+    def forgo_grants(self) -> bool:
+        """Asks none of the chosen owners for a grant. Returns whether a read-only check at these would be a read."""
+        is_read = self.is_exact and not self.told
+        self.told = (None,)
+        self.request = None
+        return is_read
 
-    def begin(self) -> None:
-        """It was released before it was held, and has to be made anew."""
-        raise NotImplementedError
+    @property
+    def has_no_grants(self) -> bool:
+        """Returns whether its steps run without any grant, although a majority is up."""
+        return bool(self.owners) and not self.asked
+
+    def reuse(self, now_ms: float) -> None:
+        """Prepares a kept lease for further steps. Its grants are too old to be a read for them."""
+        self.began_ms = now_ms
+        self.told = (None,)
+        self.barrier_stamp = 0
+        self.is_doubted = self.keeps = False
+
+    def forget_tries(self) -> None:
+        self.tries = 0
+
+    def compare(self, checksum: bytes | None) -> bool:
+        """Returns whether all grants have told this checksum, and notes whether an earlier write is in doubt."""
+        # hot path
+        told = self.told
+        self.are_records_equal = is_equal = told.count(checksum) == len(told) and checksum != UNKNOWN
+        if not is_equal and (checksum == UNKNOWN or UNKNOWN in told):
+            self.is_doubted = True
+        return is_equal
+
+    def note_barrier(self, stamp: int) -> None:
+        self.barrier_stamp = stamp
+
+    def take_ballot(self) -> bytes:
+        """Returns the ballot that has come with the grant, or b"". The release then no longer withdraws it."""
+        prepare, self.prepare = self.prepare, None
+        return b"" if prepare is None else prepare.ballot
+
+    def change_level(self, level: Level) -> None:
+        self.level = level
+
+    def keep(self, keeps: bool) -> None:
+        self.keeps = keeps
+
+    # -- for the fence
+
+    def note_acknowledgement(self, owner: NodeId, batch_id: int, term: int) -> None:
+        """Notes that an owner has stored a write in this term of its grants. Only the granting owner confirms the lease so."""
+        # hot path
+        if self.is_confirmed is None:
+            granter, request_id, granted_term = self.grant
+            if owner == granter and batch_id > request_id:
+                self.is_confirmed = term == granted_term != 0
+                if self._when_confirmed is not None:
+                    self._end_wait()
+
+    def wait_for_granter(self, then: Callable[[], None]) -> None:
+        """Calls `then` when the granting owner has acknowledged the write, or is given up."""
+        self._when_confirmed = then
+
+    def give_up_granter(self) -> None:
+        self.is_confirmed = False
+        self._end_wait()
+
+    def _end_wait(self) -> None:
+        then, self._when_confirmed = self._when_confirmed, None
+        if then is not None:
+            then()
+
+    def is_safe(self) -> bool:
+        """Returns whether it is already known that no other leaseholder has run beside the write."""
+        return (self.is_confirmed or len(self.owners) == 1) and not self.has_lapsed
 
 
 class _Request(Request):
@@ -121,7 +208,7 @@ class _Request(Request):
         return list(self.slots)
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Grants go to `Reserving.receive`, because they also come after the request has ended."""
+        """Ignores the answer. Grants go to `Leases.receive`, because they also come after the request has ended."""
         return
 
 
@@ -139,15 +226,15 @@ def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[N
     return chosen
 
 
-class Reserving(NodeProtocol):
-    """Reserves keys for this node."""
+class Leases(NodeProtocol):
+    """Acquires, renews and releases the leases of this node."""
 
     def __init__(self, shared: SharedState, reservations: Reservations) -> None:
         super().__init__(shared)
         self._me = self._peers.me
         self._local = reservations
         self.open: dict[NodeId, _Request] = {}  # of this turn
-        self._claims: dict[bytes, Claim] = {}  # that are not held yet, by row key
+        self._wanted: dict[bytes, Lease] = {}  # These are not granted yet. The key is the row key.
         self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
         self._heard_ms: dict[NodeId, float] = {}  # and when: an owner that works through earlier ones is not silent
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
@@ -158,31 +245,40 @@ class Reserving(NodeProtocol):
         self._deadlines = self._timers.watch(self._unanswered, self._config.hedge_ms, self._check_owner)
         self._timer = self._timers.add(self._renew_old)
         self.before_release: dict[bytes, Callable[[], None]] = {}  # by row key
-        self.unreserved = 0  # reservations without a majority of the owners
+        self.unreserved = 0  # So many leases had no majority of the owners.
         self._turn.on(turn_end.RESERVATIONS, self.seal)
 
-    def reserve(self, claim: Claim, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
-        """Calls `claim.held` or `claim.begin`, now or in a later turn. `only_chooses`: the owners, without asking them. HOT"""
+    def acquire(self, lease: Lease, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
+        """Asks a majority for the lease. `lease.then` gets the answer, now or in a later turn.
+
+        With `only_chooses`, it chooses the owners, and asks none of them.
+        """
+        # hot path
         topology, now_ms = self._topology, self._now.now_ms
         if self._checked_ms != now_ms or self._checked_epoch != topology.epoch:
             self._forget_old_choices()
-        number = topology.owner_set[claim.slot]
+        number = topology.owner_set[lease.slot]
         choice = self._choices.get(number << 20 | level.code) or self._choose(number, level)
-        claim.owners, is_read, claim.is_exact, may_prepare = choice
-        claim.prepare = prepare if may_prepare else None
-        claim.has_lapsed, claim.renewed_ms, claim.renewed_stamp = False, now_ms, self._clock.last
-        claim.level, claim.told = level, () if is_read else (None,)
-        claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
+        lease.owners, is_read, lease.is_exact, may_prepare = choice
+        lease.prepare = prepare if may_prepare else None
+        lease.has_lapsed = lease.was_queued = lease.is_doubted = lease.is_confirmed = lease.keeps = False
+        lease.began_ms = lease.renewed_ms = now_ms
+        lease.renewed_stamp = self._clock.last
+        lease.level = level
+        lease.told = () if is_read else (None,)
+        lease.epoch = topology.epoch
+        lease.asked = lease.barrier_stamp = 0
         if not only_chooses:
-            self._claims[claim.rkey] = claim
+            self._wanted[lease.row_key] = lease
             if not self._timer.is_set:
                 self._timer.after(self._config.request_timeout_ms / 2)
-            self.go_on(claim)
+            self.go_on(lease)
 
     def voters(
         self, number: int, level: Level, avoided: Mapping[NodeId, int], unable: Container[NodeId]
     ) -> tuple[NodeId, ...]:
-        """Returns the other owners of a set with which this node reaches R and W, or raises QuorumNotReached (R17). HOT"""
+        """Returns the other owners of a set with which this node reaches R and W, or raises QuorumNotReached (R17)."""
+        # hot path
         if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
             self._forget_old_choices()
         is_usual = not avoided and level.r == level.w == MAJORITY and level.read_scope == level.write_scope
@@ -217,8 +313,8 @@ class Reserving(NodeProtocol):
         if known != self._chosen_by:
             self._chosen_by, self._choices = known, {}
 
-    def _choose(self, number: int, level: Level, is_claim: bool = True) -> _Choice:
-        """Remembers its choice, unless a majority is missing."""
+    def _choose(self, number: int, level: Level, is_lease: bool = True) -> _Choice:
+        """Chooses the owners of a set for a level. It remembers the choice, unless a majority is missing."""
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
         if need < replicas.needed(MAJORITY):
@@ -226,7 +322,7 @@ class Reserving(NodeProtocol):
         is_exact = level.write_scope in (level.read_scope, EACH)
         is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
         if not (chosen := _fewest(self._me, self._best_first(replicas), replicas.is_majority)):
-            self.unreserved += is_claim
+            self.unreserved += is_lease
             return (), False, is_exact and not level.sloppy, False
         needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
         is_read = len(chosen) >= need and replicas.extra is None and not needs_disk
@@ -234,61 +330,69 @@ class Reserving(NodeProtocol):
         may_prepare = is_read and is_exact and are_two_enough and not self._topology.spans_datacenters
         return self._choices.setdefault(number << 20 | level.code, (sorted(chosen), is_read, is_exact, may_prepare))
 
-    def go_on(self, claim: Claim) -> None:
-        """Asks the next owner. HOT"""
-        rkey, owners = claim.rkey, claim.owners
-        while (asked := claim.asked) < len(owners):
-            owner, claim.asked = owners[asked], asked + 1
+    def go_on(self, lease: Lease) -> None:
+        """Asks the next owner."""
+        # hot path
+        row_key, owners = lease.row_key, lease.owners
+        while (asked := lease.asked) < len(owners):
+            owner, lease.asked = owners[asked], asked + 1
             if owner != self._me:
                 request = self.open.get(owner)
                 if request is None or len(request.slots) >= KEYS_MAX:
                     request = self._new_request(owner)
-                claim.request, request.slots[rkey] = request, claim.slot
-                if claim.prepare is not None:
-                    request.prepares[rkey] = claim.prepare
+                lease.request, request.slots[row_key] = request, lease.slot
+                if lease.prepare is not None:
+                    request.prepares[row_key] = lease.prepare
                 return
-            if not self._local.reserve(claim, claim.slot, rkey):
-                claim.request = None
+            if not self._local.reserve(lease, lease.slot, row_key):
+                lease.request = None
                 return
-        if not owners and self._local.is_locked_here(rkey):  # the steps of one node are ordered at any level
-            claim.request = None
-            self._local.after_holder(rkey, partial(self.withdraw, claim))
+        if not owners and self._local.is_locked_here(row_key):  # the steps of one node are ordered at any level
+            lease.request = None
+            self._local.after_holder(row_key, partial(self.withdraw, lease))
             return
-        del self._claims[rkey]
-        claim.held()
+        del self._wanted[row_key]
+        lease.is_held = True
+        if asked == 2:  # The acknowledgement of the one other owner can confirm the lease.
+            lease.is_confirmed = None
+        lease.then(lease, True)
 
     def _new_request(self, owner: NodeId) -> _Request:
-        """In the place of the open one, which is full."""
+        """Opens a new request to an owner. If one was open, that is full, and is sent."""
         if owner in self.open:
             self._send(self.open[owner])
         request = self.open[owner] = _Request(owner)
         self._turn.asked |= turn_end.RESERVATIONS
         return request
 
-    def release(self, claim: Claim, written: bytes = b"") -> None:
-        """`written`: the checksum of the record that W owners have, if the holder has written one. HOT"""
-        asked, claim.asked, rkey = claim.asked, 0, claim.rkey
-        if rkey in self.before_release:
-            self.before_release.pop(rkey)()
-        for owner in claim.owners[:asked]:
+    def release(self, lease: Lease, written: bytes = b"") -> None:
+        """Releases a lease. `written` is the checksum of the record that W owners have, if this node has written one."""
+        # hot path
+        asked, lease.asked = lease.asked, 0
+        row_key = lease.row_key
+        lease.is_held = False
+        if row_key in self.before_release:
+            self.before_release.pop(row_key)()
+        for owner in lease.owners[:asked]:
             if owner == self._me:
-                self._local.release(owner, 0, rkey, written)
+                self._local.release(owner, 0, row_key, written)
                 continue
             request = self.open.get(owner)
             if request is None or len(request.released) >= KEYS_MAX:
                 request = self._new_request(owner)
-            if claim.prepare is not None:
-                prepare, claim.prepare = claim.prepare, None
-                request.prepares.pop(rkey, None)
+            if lease.prepare is not None:
+                prepare, lease.prepare = lease.prepare, None
+                request.prepares.pop(row_key, None)
                 if prepare.ballot:
-                    request.withdrawn[rkey] = prepare.ballot
-            if rkey in request.slots:
-                del request.slots[rkey]
+                    request.withdrawn[row_key] = prepare.ballot
+            if row_key in request.slots:
+                del request.slots[row_key]
             else:
-                request.released[rkey] = written
+                request.released[row_key] = written
 
     def tell_settled(self, step: SettledStep, owners: Sequence[NodeId]) -> None:
-        """Just before the releases of this turn. HOT"""
+        """Tells owners that a step is settled, just before the releases of this turn."""
+        # hot path
         for owner in owners:
             if owner != self._me:
                 request = self.open.get(owner)
@@ -296,13 +400,13 @@ class Reserving(NodeProtocol):
                     request = self._new_request(owner)
                 request.settled.append(step)
 
-    def renew(self, claim: Claim) -> None:
-        """The time for which the owners keep a claim begins anew."""
-        claim.renewed_ms, claim.renewed_stamp = self._now.now_ms, self._clock.last
-        self._local.renew(self._me, claim.rkey)
-        for owner in claim.owners[: claim.asked]:
+    def renew(self, lease: Lease) -> None:
+        """Renews a lease, so that the time for which the owners keep it begins anew."""
+        lease.renewed_ms, lease.renewed_stamp = self._now.now_ms, self._clock.last
+        self._local.renew(self._me, lease.row_key)
+        for owner in lease.owners[: lease.asked]:
             if (link := self._peers.links.get(owner)) is not None:
-                self._peers.post(link, encode(Vouch(0, claim.slot, claim.rkey, b"")))
+                self._peers.post(link, encode(Vouch(0, lease.slot, lease.row_key, b"")))
 
     def seal(self) -> None:
         """Sends the requests of this turn."""
@@ -311,7 +415,7 @@ class Reserving(NodeProtocol):
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        """A frame that cannot be sent is like one that is lost: the owner is given up as silent."""
+        """Sends a request. A frame that cannot be sent is like one that is lost: the owner is given up as silent."""
         peers, link = self._peers, self._peers.links.get(request.peer)
         if request.settled and link is not None and (request.released or (peers.is_up(link.peer) and link.ready())):
             peers.post(link, encode(Settled(0, request.settled)))
@@ -332,7 +436,7 @@ class Reserving(NodeProtocol):
         receipts = {}
         for name, prepare in request.prepares.items():
             prepare.peer, prepare.ballot, prepare.asked_ms = request.peer, ballot, request.started_ms
-            compared[name] = prepare.rkey
+            compared[name] = prepare.row_key
             if prepare.is_synced:
                 synced.append(name)
             if prepare.receipt:
@@ -341,7 +445,8 @@ class Reserving(NodeProtocol):
         return Reserve(*head, ballot, compared, request.withdrawn, synced, receipts)
 
     def receive(self, link: Link, message: Granted) -> None:
-        """HOT"""
+        """Takes an owner's grants, and asks the next owner for each."""
+        # hot path
         self._peers.answered(link.peer, message.id)
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
@@ -354,102 +459,105 @@ class Reserving(NodeProtocol):
             self._answered[link.peer], self._heard_ms[link.peer] = message.id, self._now.now_ms
             self._unanswered.pop(message.id, None)
         grant = link.peer, message.id, message.term
-        for rkey, checksum in message.checksums.items():
-            claim = self._claims.get(rkey)
-            if claim is not None and claim.request is not None and claim.request.id == message.id:
-                claim.told += (checksum,)
-                claim.grant = grant
-                if was_queued:
-                    claim.note_queued()
-                if claim.prepare is not None:
-                    if rkey in message.promised:
-                        claim.prepare.checksum = message.promised[rkey]
+        for row_key, checksum in message.checksums.items():
+            lease = self._wanted.get(row_key)
+            if lease is not None and lease.request is not None and lease.request.id == message.id:
+                lease.told += (checksum,)
+                lease.grant = grant
+                lease.was_queued |= was_queued
+                if lease.prepare is not None:
+                    if row_key in message.promised:
+                        lease.prepare.checksum = message.promised[row_key]
                     else:
-                        claim.prepare = None
-                self.go_on(claim)
+                        lease.prepare = None
+                self.go_on(lease)
         if message.refused == messages.BEHIND:  # it has got the topology now
             self._begin_again(
-                [each for each in self._claims.values() if each.request and each.request.id == message.id]
+                [each for each in self._wanted.values() if each.request and each.request.id == message.id]
             )
 
     def paused(self) -> None:
-        """The grants that this node finds after a pause have ended. Their writes would only get an unknown outcome."""
-        for claim in self._claims.values():
-            claim.has_lapsed |= self._now.now_ms - claim.renewed_ms > self._timeout_ms
+        """Notes that the grants which this node finds after a pause have ended. Their writes would get an unknown outcome."""
+        for lease in self._wanted.values():
+            lease.has_lapsed |= self._now.now_ms - lease.renewed_ms > self._timeout_ms
 
     def link_down(self, peer: NodeId) -> None:
-        self._begin_again([claim for claim in self._claims.values() if peer in claim.owners])
+        self._begin_again([lease for lease in self._wanted.values() if peer in lease.owners])
 
     def apply_topology(self, change: TopologyChange) -> None:
-        changed, claims = self._topology.changed, self._claims.values()
-        self._begin_again([each for each in claims if change.ended or changed[each.slot] > each.epoch])
+        changed, leases = self._topology.changed, self._wanted.values()
+        self._begin_again([each for each in leases if change.ended or changed[each.slot] > each.epoch])
 
     def _check_owner(self, request: _Request) -> float:
         """Gives up an owner that is silent, after twice the time with each try."""
         now_ms, hedge_ms, silent_ms = self._now.now_ms, self._hedge_ms([request.peer]), self._silent_ms(request)
-        claims = [each for each in map(self._claims.get, request.slots) if each and each.request is request]
-        if not claims or request.id <= self._answered.get(request.peer, 0):
+        leases = [each for each in map(self._wanted.get, request.slots) if each and each.request is request]
+        if not leases or request.id <= self._answered.get(request.peer, 0):
             del self._unanswered[request.id]
             return inf
-        if late := [each for each in claims if silent_ms >= hedge_ms * 2**each.tries]:
+        if late := [each for each in leases if silent_ms >= hedge_ms * 2**each.tries]:
             self._slow_ms[request.peer] = now_ms
-            for claim in late:
-                claim.tries += 1
+            for lease in late:
+                lease.tries += 1
             self._begin_again(late)
-        return now_ms + min(self._timeout_ms, hedge_ms * (1 << min(each.tries for each in claims)) - silent_ms)
+        return now_ms + min(self._timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
 
     def _renew_old(self) -> float:
-        """A claim is renewed after half the time for which its first owner keeps it. A slow node waits longer (B3), unless
-        another node has granted the claim."""
+        """Renews the requests that have waited for half the time for which their first owner keeps a grant.
+
+        A slow node waits longer (B3), unless another node has granted the lease.
+        """
         now_ms, half_ms, late, queued = self._now.now_ms, self._config.request_timeout_ms / 2, [], []
         due_ms = now_ms + half_ms
-        for claim in self._claims.values():
-            if now_ms < claim.began_ms + half_ms:
-                due_ms = min(due_ms, claim.began_ms + half_ms)
+        for lease in self._wanted.values():
+            if now_ms < lease.began_ms + half_ms:
+                due_ms = min(due_ms, lease.began_ms + half_ms)
                 break
-            is_granted = any(owner != self._me for owner in claim.owners[: claim.asked - 1])
-            if not is_granted and now_ms < claim.began_ms + self._timeout_ms / 2:
-                due_ms = min(due_ms, claim.began_ms + self._timeout_ms / 2)
-            elif claim.has_lapsed or (claim.request and self._silent_ms(claim.request)):
-                late.append(claim)
+            is_granted = any(owner != self._me for owner in lease.owners[: lease.asked - 1])
+            if not is_granted and now_ms < lease.began_ms + self._timeout_ms / 2:
+                due_ms = min(due_ms, lease.began_ms + self._timeout_ms / 2)
+            elif lease.has_lapsed or (lease.request and self._silent_ms(lease.request)):
+                late.append(lease)
             else:
-                queued.append(claim)
-        for claim in queued:
-            self._ask_again(claim)
+                queued.append(lease)
+        for lease in queued:
+            self._ask_again(lease)
         if late:
             self._begin_again(late)
-        return due_ms if self._claims else inf
+        return due_ms if self._wanted else inf
 
-    def _ask_again(self, claim: Claim) -> None:
-        """It keeps its grants and its place in the queue. The grant that it waits for may have been lost. That owner gets no
-        renewal, because it may have a grant of this node's last run, which has to end."""
-        claim.asked -= claim.request is not None
-        self.renew(claim)
-        claim.began_ms = self._now.now_ms
-        self._claims[claim.rkey] = self._claims.pop(claim.rkey)
-        if claim.request is not None:
-            self.go_on(claim)
+    def _ask_again(self, lease: Lease) -> None:
+        """Repeats the request for a grant that may have been lost. The lease keeps its other grants and its turn.
 
-    def is_queued(self, claim: Claim) -> bool:
-        """Whether it waits for another holder, at an owner that answers."""
-        if self._claims.get(claim.rkey) is not claim:
+        That owner gets no renewal, because it may have a grant of this node's last run, which has to end.
+        """
+        lease.asked -= lease.request is not None
+        self.renew(lease)
+        lease.began_ms = self._now.now_ms
+        self._wanted[lease.row_key] = self._wanted.pop(lease.row_key)
+        if lease.request is not None:
+            self.go_on(lease)
+
+    def is_queued(self, lease: Lease) -> bool:
+        """Returns whether a lease waits for another leaseholder, at an owner that answers."""
+        if self._wanted.get(lease.row_key) is not lease:
             return False
-        return claim.request is None or 0 < claim.request.id <= self._answered.get(claim.request.peer, 0)
+        return lease.request is None or 0 < lease.request.id <= self._answered.get(lease.request.peer, 0)
 
-    def withdraw(self, claim: Claim) -> None:
-        """Gives up its place in the queues, unless it is held."""
-        if self._claims.get(claim.rkey) is claim:
-            self._begin_again([claim])
+    def withdraw(self, lease: Lease) -> None:
+        """Takes a lease out of the owners' queues, unless it is granted."""
+        if self._wanted.get(lease.row_key) is lease:
+            self._begin_again([lease])
 
     def _silent_ms(self, request: _Request) -> float:
         if request.id <= self._answered.get(request.peer, 0):
             return 0.0
         return self._now.now_ms - max(request.started_ms, self._heard_ms.get(request.peer, 0.0))
 
-    def _begin_again(self, claims: list[Claim]) -> None:
+    def _begin_again(self, leases: list[Lease]) -> None:
         self._choices = {}
-        for claim in claims:
-            del self._claims[claim.rkey]
-            self.release(claim)
-        for claim in claims:
-            claim.begin()
+        for lease in leases:
+            del self._wanted[lease.row_key]
+            self.release(lease)
+        for lease in leases:
+            lease.then(lease, False)

@@ -18,7 +18,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.local.interface import Store
 from ringwise.core.local.journal import Journal
@@ -54,12 +54,19 @@ class LateWrites:
             self._put(key, b"", encoded(state))  # the pages of a collection end with its own key
             self.add(key)
 
-    def keep_replaced(self, rkey: bytes, record: bytes, *before: bytes) -> None:
-        """The result of a merge takes the place of those `before`. If it is linearizable, this keeps what it has set aside."""
-        if not (is_linearizable(record) or any(map(needs_conversion, before))):
+    def keep_replaced(self, rkey: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
+        """Keeps what the merge of two records has set aside, if their key is linearizable."""
+        # hot path
+        if not (
+            is_linearizable(merged)
+            or needs_conversion(local)
+            or (incoming is not merged and needs_conversion(incoming))
+        ):
             return
         self._synced_log.note()
-        for state in conversion.states_set_aside(record, before):
+        if merged is incoming and (not local or has_mark(local)):  # A step has changed a new or a linearizable key.
+            return
+        for state in conversion.states_set_aside(merged, (local, incoming)):
             self.keep(rkey, state)
 
     def add(self, key: bytes) -> None:

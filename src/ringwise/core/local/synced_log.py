@@ -28,8 +28,9 @@ class SyncedLog:
 
     def note(self) -> None:
         """This turn stores something that the answers from now on rest on."""
-        self._is_noted = True
-        self._turn.asked |= turn_end.SYNCED_ANSWERS
+        if not self._is_noted:
+            self._is_noted = True
+            self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def after(self, then: Work) -> None:
         """Calls `then` when all that was noted is on the disk, or the log has failed; at the earliest at the end of the turn."""

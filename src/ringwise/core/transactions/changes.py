@@ -7,54 +7,27 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import HeldKey
+from ringwise.core.consensus.chosen import Change, Writer
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.read_set import CHANGES_BYTES_MAX
 from ringwise.core.consensus.step_records import first_expiry_ms, revives, sent_row
 from ringwise.core.consistency import Level
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.errors import WHOLE_OR_NOT, Cause, Failure, OverLimit, UnknownOutcome
+from ringwise.core.errors import WHOLE_OR_NOT, Cause, OverLimit, UnknownOutcome
 from ringwise.core.fibers import Future
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.long_change import too_much
 from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import Row, encode_chunk
-from ringwise.core.peers.messages import BulkGroup, NodeId
+from ringwise.core.peers.messages import BulkGroup
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.copies import OwnCopies
 from ringwise.core.transactions.orders import Expired
 
 KEYS_AT_ONCE = 128  # So many take a few milliseconds in each phase.
 _row_of = attrgetter("row")
-
-
-class Change(Struct, HeldKey, eq=False):
-    """The change of one key, and the sink of its write."""
-
-    _writer: Writer
-    slot: int
-    rkey: bytes
-    bucket: Bucket
-    level: Level
-    record: bytes
-    after: bytes
-    floor: int
-    row: Row
-    stored_at: NodeId = b""
-    is_stored: bool = False
-
-    def hides(self, record: bytes, written: bytes) -> None:
-        self._writer.keys.racing_sets.raise_set(self, record, written)
-
-    def stored(self, index: int, record: bytes) -> None:
-        self.is_stored = True
-        self._writer.count_ended()
-
-    def failed(self, index: int, error: Failure) -> None:
-        self._writer.count_ended()
 
 
 class Group(Struct, eq=False):
@@ -64,44 +37,32 @@ class Group(Struct, eq=False):
     changes: list[Change]
 
 
-class Writer:
-    """Stores chosen changes at W owners."""
-
-    def __init__(self, shared: SharedState, keys: HeldKeys) -> None:
-        self._shared, self.keys, self._since_ms = shared, keys, shared.now.now_ms
-        self._awaited, self._all_ended = 0, Future()
-
-    def store(self, changes: Sequence[Change]) -> None:
-        """Waits, and raises a Failure unless all are stored. HOT"""
-        find, loader = self._shared.store.find, self._shared.loader
-        self._awaited, self._all_ended = len(changes), Future()
-        for at, each in enumerate(changes):
-            if find(each.slot, each.rkey) is None:
-                loader.records_of([(later.slot, later.rkey) for later in changes[at:]])
-                while find(each.slot, each.rkey) is None:
-                    loader.wait_for(each.slot, each.rkey)
-                if not self._still_owns(each):
-                    raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
-            self.keys.store_chosen(each, each.after, each.stored_at, self._since_ms)
-        self._all_ended.get()
-        if not all(each.is_stored for each in changes):
-            raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
-
-    def _still_owns(self, change: Change) -> bool:
-        is_owner = self._shared.peers.me in self._shared.topology.serving[change.slot]
-        return is_owner and change.rkey.startswith(change.bucket.prefix)
-
-    def count_ended(self) -> None:
-        self._awaited -= 1
-        if not self._awaited:
-            self._all_ended.set()
+def store_changes(shared: SharedState, writer: Writer, changes: Sequence[Change]) -> None:
+    """Stores committed changes at W owners, and waits for that. Raises a Failure unless all are stored."""
+    # hot path
+    find, loader = shared.store.find, shared.loader
+    all_ended = Future()
+    writer.expect(len(changes), all_ended.set)
+    for at, each in enumerate(changes):
+        if find(each.slot, each.row_key) is None:
+            loader.records_of([(later.slot, later.row_key) for later in changes[at:]])
+            while find(each.slot, each.row_key) is None:
+                loader.wait_for(each.slot, each.row_key)
+            is_owner = shared.peers.me in shared.topology.serving[each.slot]
+            if not (is_owner and each.row_key.startswith(each.bucket.prefix)):
+                raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+        writer.store(each)
+    all_ended.get()
+    if not all(each.is_stored for each in changes):
+        raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
 
 
 class UsedSet:
     """The groups of a run, by whether they need a lock. Its methods may pause, and raise PageUnreadable."""
 
-    def __init__(self, copies: OwnCopies, level: Level, writer: Writer) -> None:
-        self._copies, self._level, self._writer = copies, level, writer
+    def __init__(self, copies: OwnCopies, level: Level, keys: LeasedKeys, writer: Writer) -> None:
+        self._copies, self._level = copies, level
+        self._keys, self._writer = keys, writer
         self.to_lock: dict[bytes, Group] = {}  # The key is the name of the group.
         self.to_check: list[Group] = []
         self.expiry_ms = NEVER  # This is the first expiry of what the run has found alive.
@@ -111,22 +72,22 @@ class UsedSet:
         """A key that has expired needs a ballot even if it was only read, since a late holder may have extended it. HOT"""
         copies, bucket, groups = self._copies, self._copies.bucket, dict[bytes, Group]()
         for key, draft in paced(copies.drafts.items(), KEYS_AT_ONCE):
-            slot, rkey, record = copies.rows[key]
+            slot, row_key, record = copies.rows[key]
             if (group := groups.get(name := bucket.group_of(key))) is None:
-                reserved = rkey if name == key else bucket.row_key(name)
+                reserved = row_key if name == key else bucket.row_key(name)
                 group = groups[name] = Group(BulkGroup(reserved, slot, [], [], None), [])
-            group.sent.rkeys.append(rkey)
+            group.sent.rkeys.append(row_key)
             group.sent.checksums.append(record[CHECKSUM])
             if record and self._has_expired(record):
-                self._with_expired.add(rkey)
+                self._with_expired.add(row_key)
                 self.to_lock[name] = group
             if draft.marks and draft.whole() is not record:
                 mark(draft)
-            after = draft.whole() if draft.evicted_stamp is None else self._writer.keys.with_tombstone(draft)
+            after = draft.whole() if draft.evicted_stamp is None else self._keys.with_tombstone(draft)
             if after is not record and keeps_changes:
-                row = sent_row(slot, rkey, record, after)
+                row = sent_row(slot, row_key, record, after)
                 group.changes.append(
-                    Change(self._writer, slot, rkey, bucket, self._level, record, after, draft.stamp, row)
+                    Change(self._writer, slot, row_key, bucket, self._level, record, after, draft.stamp, row)
                 )
                 self.to_lock[name] = group
         for name, group in paced_if_many(groups.items()):
@@ -155,5 +116,5 @@ class UsedSet:
         then_ms = self._copies.wall_ms
         for group in paced_if_many(self.to_lock.values()) if self._with_expired and now_ms > then_ms else ():
             for each in group.changes:
-                if each.rkey in self._with_expired and revives(each.record, each.after, then_ms, now_ms):
+                if each.row_key in self._with_expired and revives(each.record, each.after, then_ms, now_ms):
                     raise Expired

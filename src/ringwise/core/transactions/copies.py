@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import level_named
 from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.record import memory_size_of
@@ -30,7 +30,7 @@ class OwnCopies(Drafts):
     def __init__(
         self,
         shared: SharedState,
-        keys: HeldKeys,
+        keys: LeasedKeys,
         bucket: Bucket,
         terms: Terms,
         repair: Callable[[list[bytes]], None],

@@ -6,46 +6,19 @@ So it stores the changes that come with it at once.
 
 from __future__ import annotations
 
-from msgspec import structs
-
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.agreement import Voting
+from ringwise.core.consensus.chosen import Change, Writer
+from ringwise.core.consensus.rounds import Round
 from ringwise.core.consistency import EVERYWHERE
 from ringwise.core.errors import WHOLE_OR_NOT, UnknownOutcome
 from ringwise.core.fibers import Future
 from ringwise.core.operations.decision import decide
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
-from ringwise.core.peers.chunks import OFFERED, encode_chunk, encode_rows
-from ringwise.core.peers.messages import AcceptSteps, BulkGroup, NodeId, SettledStep, encode
-from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, Group, Writer
+from ringwise.core.peers.chunks import OFFERED, encode_chunk
+from ringwise.core.peers.messages import AcceptSteps, BulkGroup, NodeId, SettledStep
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
 from ringwise.core.transactions.voting import MS_A_KEY, Frame, PartVoting, Tools
-
-
-class _Accept(Voting):
-    """If the voter is slow, the third owner is asked. It gets no changes, since it may not own their keys."""
-
-    has_asked_third = False
-
-    def is_won(self, voters: tuple[NodeId, ...], message: AcceptSteps, decision: Change, patience_ms: float) -> bool:
-        self._patience_ms = patience_ms
-        self.frame, self._message, self._decision, self._outcome = encode(message), message, decision, Future()
-        self.ask(voters)
-        self.note(self._peers.me, True)
-        return bool(self._outcome.get())
-
-    def _ask_all(self) -> None:
-        self.frame = encode(structs.replace(self._message, chunk=encode_rows([self._decision.row])))
-        self.has_asked_third = True
-        super()._ask_all()
-
-    def check(self, is_slow: bool, is_late: bool) -> None:
-        """T4: an owner that has a newer topology does not answer."""
-        is_slow &= self._peers.now.now_ms >= self.started_ms + self._patience_ms
-        super().check(is_slow, is_late or self._topology.epoch != self._message.epoch)
-
-    def end(self, is_won: bool) -> None:
-        self._outcome.set(is_won)
 
 
 def can_decide(tools: Tools, voting: PartVoting, slot: int) -> bool:
@@ -60,39 +33,57 @@ class Decision:
     """Its `group` has to be the first one of the part."""
 
     def __init__(self, tools: Tools, voting: PartVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:
-        shared, slot, rkey = tools.shared, bucket.slot_of(key), bucket.row_key(key)
+        shared, slot, row_key = tools.shared, bucket.slot_of(key), bucket.row_key(key)
         self._tools, self._voting = tools, voting
         decide(draft := Draft(b"", shared.now.wall_ms, shared.now.wall_ms, shared.dots, shared.clock, bucket), True)
         if bucket.rules.evicts:  # S7: a linearizable key is never evicted.
             mark(draft)
-        row = slot, rkey, b"", draft.record
-        self._change = Change(writer, slot, rkey, bucket, voting.level, b"", draft.record, 0, row)
-        self.group = Group(BulkGroup(rkey, slot, [rkey], [b""], b""), [])
+        row = slot, row_key, b"", draft.record
+        self._change = Change(writer, slot, row_key, bucket, voting.level, b"", draft.record, 0, row)
+        self.group = Group(BulkGroup(row_key, slot, [row_key], [b""], b""), [])
         self._others: list[NodeId] = []  # These owners were asked beside the voter.
 
     def commit(self) -> None:
         """Waits until the commit is chosen. After a Failure, its outcome is unknown."""
         acceptor, change, frame = self._tools.keys.acceptor, self._change, self._voting.frames[0]
         self._voting.check_topology()
-        if not acceptor.has_promised(change.rkey, frame.grip.ballot):
+        if not acceptor.has_promised(change.row_key, frame.grip.ballot):
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
-        acceptor.accept_row(change.rkey, frame.grip.ballot, frame.grip.epoch, change.row)
+        acceptor.accept_row(change.row_key, frame.grip.ballot, frame.grip.epoch, change.row)
         self.group.changes.append(change)
         self._voting.wait_for_log(only_reads=False)
         self._voting.check_topology()
-        along, grip, shared = self._along(frame), frame.grip, self._tools.shared
-        poll = _Accept(self._tools.keys.polls, change.slot, self._voting.level, acceptor)
-        chunk = encode_chunk(*zip(*[each.row for each in along], strict=True))
-        head = poll.id, shared.topology.epoch, shared.clock.last
-        message = AcceptSteps(*head, [change.rkey], [grip.ballot], chunk, grip.is_synced)
-        patience_ms = min(MS_A_KEY * len(acceptor.reservations.names), shared.config.request_timeout_ms / 4)
-        if not poll.is_won(frame.voters, message, change, patience_ms):
+        along = self._along(frame)
+        round_ = self._ask_to_accept(frame, along)
+        if not round_.is_won:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
-        if poll.has_asked_third:
-            self._others = sorted(poll.awaited.union(poll.answers) - {grip.peer, *frame.voters})
+        if round_.has_asked_others:
+            self._others = sorted(round_.asked_beside(frame.voters))
         else:
             for each in along:
-                each.stored_at = poll.stored_at
+                each.stored_at = round_.stored_at
+
+    def _ask_to_accept(self, frame: Frame, along: list[Change]) -> Round:
+        """Asks the voter to accept the decision, and returns the round when it has ended.
+
+        If the voter is slow, the third owner is asked. It gets only the decision, since it may not own the other keys.
+        """
+        shared, keys, decision = self._tools.shared, self._tools.keys, self._change
+        epoch = shared.topology.epoch
+        columns = [*zip(*[each.row for each in along], strict=True)]
+        patience_ms = min(MS_A_KEY * len(keys.reservations.names), shared.config.request_timeout_ms / 4)
+        ended = Future()
+        round_ = Round(
+            keys.rounds, decision.row_key, columns[0], epoch, decision.level, ended.set, False, lambda: patience_ms
+        )
+        head = round_.id, epoch, shared.clock.last
+        question = AcceptSteps(
+            *head, [decision.row_key], [frame.grip.ballot], encode_chunk(*columns), frame.grip.is_synced
+        )
+        round_.send(question, frame.voters, rows_for_others=[decision.row])
+        round_.note(shared.peers.me, True)
+        ended.get()
+        return round_
 
     def _along(self, frame: Frame) -> list[Change]:
         """Returns the decision, and the changes that may go with it."""
@@ -103,11 +94,11 @@ class Decision:
     def tell_others(self) -> None:
         """The decision is stored."""
         if self._others:
-            step = SettledStep(self._change.rkey, self._change.slot, EVERYWHERE, self._voting.frames[0].grip.ballot)
-            self._tools.updates.reserving.tell_settled(step, self._others)
+            step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].grip.ballot)
+            self._tools.keys.leases.tell_settled(step, self._others)
 
     def hand_over(self) -> None:
         """Lets go of the key, so that an ordinary step can write the decision or find it."""
-        self._voting.let_go(self._voting.frames[0], [self._change.rkey], is_settled=not self.group.changes)
+        self._voting.let_go(self._voting.frames[0], [self._change.row_key], is_settled=not self.group.changes)
         if self.group.changes:
             self._tools.shared.dots.retire(self.group.changes.pop().after)

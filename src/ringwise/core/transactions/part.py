@@ -15,6 +15,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.chosen import Change, Writer
 from ringwise.core.consensus.intents import Intent, Placement
 from ringwise.core.consistency import EACH_QUORUM, LINEARIZABLE, SYNCED_IN_EACH, Level, covering, level_named, with_sync
 from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
@@ -27,7 +28,7 @@ from ringwise.core.operations.group import Aborted, Drafts
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.sink import NULL_SINK, Then
 from ringwise.core.slices import paced_if_many
-from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, UsedSet, Writer
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, UsedSet, store_changes
 from ringwise.core.transactions.copies import OwnCopies
 from ringwise.core.transactions.deciding import Decision, can_decide
 from ringwise.core.transactions.orders import (
@@ -143,8 +144,8 @@ class Part:
     def _end_run(self, order: Order) -> PartVoting:
         bucket, level, key = self.bucket, self._level(), order.decision or self._attempt
         self.intent = Intent(bucket.slot_of(key), bucket.row_key(key), level.synced, order.placement)
-        self._writer = Writer(self._shared, self._tools.keys)
-        self._used = UsedSet(self.copies, level, self._writer)
+        self._writer = Writer(self._tools.keys.chosen, self._shared.now.now_ms)
+        self._used = UsedSet(self.copies, level, self._tools.keys, self._writer)
         self._used.gather(self.intent.as_row(), keeps_changes=bool(order.decision))
         if self._announcement is not None:  # R13: its events follow those of all writes that the run has seen.
             self._events.enqueue(self._announcement)
@@ -196,7 +197,7 @@ class Part:
         report.can_decide = self._decision is not None
         if self.terms.tells_checksums:
             changes = (each for group in used.to_lock.values() for each in group.changes)
-            report.checksums = {each.rkey: bytes(each.after[CHECKSUM]) for each in changes}
+            report.checksums = {each.row_key: bytes(each.after[CHECKSUM]) for each in changes}
         if report.is_checked and not (voting.frames or self._placing or self._announcement):
             self.end(is_settled=True)
 
@@ -207,8 +208,7 @@ class Part:
             return False
         if keys.pause.is_on:
             raise Busy(PAUSED)
-        first, sink = changes[0], Then(bool, refusals.append)
-        if not keys.writes.batch_for(first.slot, first.rkey, first.level, False, lambda: None, sink, 0, self.bucket):
+        if not keys.admits(changes[0], lambda: None, Then(bool, refusals.append)):
             raise refusals[0] if refusals else Busy(ABORTED)
         keys.pause.enter(self)
         return True
@@ -269,7 +269,7 @@ class Part:
         changes = [each for frame in voting.frames for group in frame.groups for each in group.changes]
         for at in range(0, len(changes), KEYS_AT_ONCE):
             voting.check_topology()
-            self._writer.store(changes[at : at + KEYS_AT_ONCE])
+            store_changes(self._shared, self._writer, changes[at : at + KEYS_AT_ONCE])
 
     def frames(self) -> list[Frame]:
         """Returns those that its lease covers."""

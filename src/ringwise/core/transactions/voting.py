@@ -14,13 +14,14 @@ Invariants (tests/core/transactions/test_part_model.py)
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from msgspec import Struct, structs
 
-from ringwise.core.consensus.agreement import Voting
-from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.chosen import Change
+from ringwise.core.consensus.leased_keys import LeasedKeys
+from ringwise.core.consensus.rounds import Round
 from ringwise.core.consistency import EACH, EVERYWHERE, Level
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.errors import Busy, Flushed, WritesStopped
@@ -29,7 +30,7 @@ from ringwise.core.local.proposals import withdraw
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
-from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, Group
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
 from ringwise.core.transactions.orders import ABORTED, LOST, UNABLE, Conflict, Terms
 from ringwise.core.transactions.voter import Grip, Voter
 from ringwise.core.updates.updates import Updates
@@ -41,7 +42,7 @@ class Tools(Struct):
     """The protocols of a node that its parts use."""
 
     shared: SharedState
-    keys: HeldKeys
+    keys: LeasedKeys
     updates: Updates
     voter: Voter
 
@@ -52,33 +53,6 @@ class Frame(Struct, eq=False):
     groups: list[Group] = []
     sent: list[BulkGroup] = []
     size: int = 0
-
-
-class _Question(Voting):
-    """Waits for all voters of a frame. No other owner can take the place of one, since it has compared nothing."""
-
-    def put(self, voters: Sequence[NodeId], message: LockGroups, patience_ms: float) -> None:
-        self.frame, self._epoch, self._patience_ms = encode(message), message.epoch, patience_ms
-        self.ended, self.told = Future(), dict[NodeId, StepVote | None].fromkeys(voters)
-        self.ask(voters)
-        self.note(self._peers.me, True)
-
-    def count(self, owner: NodeId, vote: StepVote) -> None:
-        self.told[owner] = self.told[owner] or vote
-        super().count(owner, vote)
-
-    def _count(self, is_late: bool = False) -> None:
-        if self.is_open and (is_late or not self.awaited):
-            self.close()
-            self.ended.set()
-
-    def check(self, is_slow: bool, is_late: bool) -> None:
-        """A voter that answers other requests, or has many to answer, is only busy.
-        One with a newer topology stays silent (T4)."""
-        heard_ms = max([self.started_ms, *(self._peers.heard_ms.get(each, 0.0) for each in self.awaited)])
-        patience_ms = self._patience_ms + MS_A_KEY * len(self._acceptor.reservations.names)
-        is_overdue = is_slow and self._peers.now.now_ms >= heard_ms + patience_ms
-        self._count(is_late or is_overdue or (is_slow and self._topology.epoch != self._epoch))
 
 
 class PartVoting:
@@ -93,14 +67,14 @@ class PartVoting:
         self.frames: list[Frame] = []  # These have promises.
 
     def voters_of(self, slot: int) -> tuple[NodeId, ...]:
-        """HOT"""
+        # hot path
         topology = self._shared.topology
         if (voters := self._voters.get(number := topology.owner_set[slot])) is None:
             if self._shared.peers.me not in topology.serving[slot]:
                 raise Busy(ABORTED)
             avoided = self._terms.avoided
             unable = [node for node, count in avoided.items() if count >= UNABLE]
-            voters = self._voters[number] = self._tools.updates.reserving.voters(number, self.level, avoided, unable)
+            voters = self._voters[number] = self._tools.keys.leases.voters(number, self.level, avoided, unable)
         return voters
 
     def check_topology(self) -> None:
@@ -115,7 +89,8 @@ class PartVoting:
     # -- the phases
 
     def prepare(self, to_lock: list[Group], to_check: list[Group]) -> None:
-        """Afterwards the intents are chosen, and the other groups were unchanged when they all stood. HOT"""
+        """Afterwards the intents are chosen, and the other groups were unchanged when they all stood."""
+        # hot path
         groups = [*to_lock, *to_check]
         self._keys += len(groups)
         self.check_topology()
@@ -154,7 +129,8 @@ class PartVoting:
         return found
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
-        """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then. HOT"""
+        """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then."""
+        # hot path
         shared, frames, keys, size = self._shared, dict[tuple[NodeId, ...], Frame](), 0, 0
         self._slots.update([each.sent.slot for each in groups])
         if not self._acceptor.is_loaded:
@@ -183,7 +159,7 @@ class PartVoting:
         )
 
     def _promise_here(self, frames: list[Frame]) -> None:
-        """HOT"""
+        # hot path
         proposals = self._shared.proposals
         for frame in frames:
             changes = [each for group in frame.groups for each in group.changes]
@@ -192,22 +168,23 @@ class PartVoting:
             self.check_topology()
             self._voter.take(frame.grip, frame.sent)
             for each in changes:  # V2: a plain SET must not issue the same dots.
-                proposals[each.rkey] = each.record, each.after
+                proposals[each.row_key] = each.record, each.after
             if frame.grip.names:
                 self.frames.append(frame)
 
     def _is_in_use(self, frame: Frame, changes: list[Change]) -> bool:
-        """Another transaction may have a lock (R20), or another step of this node the same dots (V2). HOT"""
+        """Another transaction may have a lock (R20), or another step of this node the same dots (V2)."""
+        # hot path
         if changes and self._tools.keys.inquiries != self._inquiries:
             return True
         locked, names = self._shared.locked, [each.name for each in frame.sent if each.intent]
         if locked.locks and any(locked.is_locked_by_other(self._attempt, name) for name in names):
             return True
-        is_proposed = not self._shared.proposals.keys().isdisjoint([each.rkey for each in changes])
-        return is_proposed or any(map(self._tools.updates.runs_unreserved, names))
+        is_proposed = not self._shared.proposals.keys().isdisjoint([each.row_key for each in changes])
+        return is_proposed or any(map(self._tools.updates.queues.runs_without_lease, names))
 
     def _agree(self, frames: list[Frame], with_intents: bool) -> None:
-        """HOT"""
+        # hot path
         acceptor, avoided = self._acceptor, self._terms.avoided
         read = [each.name for frame in frames for each in frame.sent if each.intent is None]
         last = {name: acceptor.settled(name, EVERYWHERE) for name in read}
@@ -239,19 +216,32 @@ class PartVoting:
             self._voter.accept(grip, frame.sent)
 
     def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
-        """Returns for each frame the voters that have found unfit groups, with the positions of these. HOT"""
-        questions, patience_ms = [], self._patience_ms()
-        for frame in frames:
-            sent, grip = frame.sent, frame.grip
-            if not with_intents:
-                sent = [structs.replace(each, intent=each.intent and b"") for each in sent]
-            questions.append(question := _Question(self._tools.keys.polls, sent[0].slot, self.level, self._acceptor))
-            head = question.id, self._epoch, self._shared.clock.last
-            question.put(frame.voters, LockGroups(*head, grip.ballot, sent, grip.scope, grip.is_synced), patience_ms)
-        for question in questions:
-            question.ended.get()
+        """Returns for each frame the voters that have found unfit groups, with the positions of these."""
+        # hot path
+        patience_ms = partial(self._patience_with_queue_ms, self._patience_ms())
+        endings = [self._begin_round(frame, with_intents, patience_ms) for frame in frames]
+        rounds: list[Round] = [each.get() for each in endings]
         self.check_topology()
-        return [self._unfit_in(each.told) for each in questions]
+        return [self._unfit_in(frame.voters, each.votes) for frame, each in zip(frames, rounds, strict=True)]
+
+    def _begin_round(self, frame: Frame, with_intents: bool, patience_ms: Callable[[], float]) -> Future:
+        """Asks the voters of a frame, and returns a future for the round. No other owner has compared its groups."""
+        sent, grip = frame.sent, frame.grip
+        if not with_intents:
+            sent = [structs.replace(each, intent=each.intent and b"") for each in sent]
+        ended = Future()
+        slots = [each.slot for each in sent]
+        round_ = Round(
+            self._tools.keys.rounds, sent[0].name, slots, self._epoch, self.level, ended.set, True, patience_ms
+        )
+        head = round_.id, self._epoch, self._shared.clock.last
+        round_.send(LockGroups(*head, grip.ballot, sent, grip.scope, grip.is_synced), frame.voters)
+        round_.note(self._shared.peers.me, True)
+        return ended
+
+    def _patience_with_queue_ms(self, patience_ms: float) -> float:
+        """Adds time for the other groups that a voter may have to serve. A voter with many is only busy."""
+        return patience_ms + MS_A_KEY * len(self._acceptor.reservations.names)
 
     def _patience_ms(self) -> float:
         """The next attempt avoids a slow voter, and waits longer. That gains nothing if the votes wait for disks."""
@@ -261,15 +251,16 @@ class PartVoting:
         hedge_ms = shared.config.hedge_ms * shared.now.slowness
         return hedge_ms * 3.0 ** min(1 + sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
 
-    def _unfit_in(self, told: dict[NodeId, StepVote | None]) -> dict[NodeId, list[int]]:
+    def _unfit_in(self, voters: Sequence[NodeId], votes: dict[NodeId, StepVote]) -> dict[NodeId, list[int]]:
         avoided, unfit, is_lost = self._terms.avoided, {}, False
-        for voter, vote in told.items():
+        for voter in voters:
+            vote = votes.get(voter)
             if vote is not None and vote.refused == messages.OUTBID:
                 unfit[voter] = vote.differing
             elif vote is None or vote.refused:
                 is_unable, is_lost = vote is not None and vote.refused == messages.NOT_WRITING, True
                 avoided[voter] = avoided.get(voter, 0) + (UNABLE if is_unable else 1)
-                self._tools.updates.reserving.note_slow(voter)
+                self._tools.keys.leases.note_slow(voter)
         if is_lost:
             raise Busy(LOST)
         return unfit
@@ -282,7 +273,8 @@ class PartVoting:
     # -- the end
 
     def end(self, is_settled: bool) -> None:
-        """`is_settled` says that the changes are stored, or will never commit. Otherwise they stay pending. HOT"""
+        """`is_settled` says that the changes are stored, or will never commit. Otherwise they stay pending."""
+        # hot path
         shared, ended = self._shared, 0
         while self.frames and ended < KEYS_AT_ONCE:
             frame = self.frames.pop()
@@ -292,7 +284,7 @@ class PartVoting:
                     if each.is_stored:
                         may_lack = may_lack or not each.stored_at
                     else:
-                        withdraw(shared.proposals, each.rkey, each.after)
+                        withdraw(shared.proposals, each.row_key, each.after)
                         if not is_settled:  # V2: another holder may still store these dots.
                             shared.dots.retire(each.after)
             self.let_go(frame, [*frame.grip.names], is_settled, may_lack)

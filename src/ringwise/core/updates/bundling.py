@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import Hold, Waiting
+from ringwise.core.consensus.key_queue import KeyQueue, Waiting
+from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import QUORUM, STRONG
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -33,18 +33,18 @@ BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each
 class Bundling(NodeProtocol):
     """`run_here` runs a step as any other."""
 
-    def __init__(self, shared: SharedState, forwarding: Forwarding, keys: HeldKeys, run_here: Run) -> None:
+    def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
         super().__init__(shared)
         self._forwarding, self._keys, self._run_here = forwarding, keys, run_here
         self.names: dict[bytes, int] = {}  # the row keys of their groups, each with its count of lone bundles
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
-    def note_queued(self, hold: Hold, other_holds: int) -> None:
-        """It has waited for another holder. A node with many holds is just busy, and their rounds share frames anyway."""
-        if len(hold.waiting) < CONTENDED_STEPS_MIN + other_holds or not hold.may_decide or hold.bucket.grouped:
+    def note_queued(self, queue: KeyQueue, other_queues: int) -> None:
+        """Notes that steps have waited for another node. A node with many queues is just busy, and its rounds share frames."""
+        if len(queue.waiting) < CONTENDED_STEPS_MIN + other_queues or not queue.may_decide or queue.bucket.grouped:
             return
         if not self._topology.spans_datacenters:
-            self.note_contended(hold.rkey)
+            self.note_contended(queue.row_key)
 
     def note_contended(self, name: bytes) -> None:
         if name not in self.names:
@@ -58,7 +58,7 @@ class Bundling(NodeProtocol):
         first = next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me)
         return first != self._peers.me and first not in self._topology.slow
 
-    def takes(self, name: bytes, rkey: bytes, waiting: Waiting, bucket: Bucket) -> bool:
+    def takes(self, name: bytes, row_key: bytes, waiting: Waiting, bucket: Bucket) -> bool:
         """Of a step on one of the `names`. HOT"""
         step = waiting.step
         if not (step.is_brief and step.name == COMMANDS and waiting.level in (QUORUM, STRONG)):
@@ -67,20 +67,20 @@ class Bundling(NodeProtocol):
             return False
         if bucket.has_events or sum(map(len, step.parts())) > BUNDLED_BYTES_MAX:
             return False
-        if (sent := self._unsent.get(rkey)) is None or len(sent.steps) == BUNDLED_MAX:
-            sent = self._unsent[rkey] = _Sent(self, name, bucket, [])
-            self._keys.acceptor.after_log(partial(self._send, rkey, sent))
+        if (sent := self._unsent.get(row_key)) is None or len(sent.steps) == BUNDLED_MAX:
+            sent = self._unsent[row_key] = _Sent(self, name, bucket, [])
+            self._keys.acceptor.after_log(partial(self._send, row_key, sent))
         sent.steps.append(waiting)
         return True
 
-    def _send(self, rkey: bytes, sent: _Sent) -> None:
-        self._unsent.pop(rkey, None)
+    def _send(self, row_key: bytes, sent: _Sent) -> None:
+        self._unsent.pop(row_key, None)
         if sent.name in self.names:
             self.names[sent.name] = lone = self.names[sent.name] + 1 if len(sent.steps) == 1 else 0
             if lone == LONE_BUNDLES_MAX:
                 self._forget(sent.name)
         key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
-        has_write = any(rkey in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
+        has_write = any(row_key in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
         if not self._is_for_another(sent.bucket.slot_of(key)):
             self._run_here(key, bundle, STRONG, sent, 0, sent.bucket)
         elif has_write or not self._forwarding.send_with_receipt(key, bundle, STRONG, sent, sent.bucket):

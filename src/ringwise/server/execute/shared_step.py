@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import chain
 
-from ringwise.core.consensus.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
+from ringwise.core.consensus.key_queue import ATTEMPT_BYTES_MAX, ATTEMPT_PARTS_MAX
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
 from ringwise.server.access.screening import passes
@@ -65,7 +65,7 @@ class SharedStep(Sink):
         if client.is_screened and not passes(client, command, line):
             return False
         self._parts += len(line)
-        if self._parts > HOLD_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
+        if self._parts > ATTEMPT_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
             return False
         keys = command.keys_of(line)
         try:
@@ -73,7 +73,7 @@ class SharedStep(Sink):
         except Failure:  # which it will reply with
             return False
         self._bytes += sum(map(len, shared or ()))
-        if shared is None or self._bytes > HOLD_BYTES_MAX:
+        if shared is None or self._bytes > ATTEMPT_BYTES_MAX:
             return False
         crosses = command.is_script and client.node.scripts.has_crossed(shared[1]) and may_cross(client)
         if (self._lines and crosses != self.crosses) or not keys:

@@ -521,7 +521,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "hints_bytes": node.hints.bytes,
             "relayed_writes": node.relays.relayed,
             "relayed_writes_repeated": node.relays.repeated,
-            "unreserved_turns": node.reserving.unreserved,
+            "unreserved_turns": node.leases.unreserved,
             "transactions_repeated": node.transactions.repeated,
             "transactions_in_parts": clients.transactions_in_parts,
             "reservations_ended_early": node.reservations.ended_early,

@@ -1,0 +1,177 @@
+"""Stores the changes of steps as ordinary records, here and at W owners (R12). Every proposer ends by `ChosenChanges.store`.
+
+A plain SET needs no lease, so it may have changed this node's record while the owners agreed. The change is merged with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.leased_key import LeasedKey
+from ringwise.core.consensus.racing_sets import RacingSets
+from ringwise.core.consensus.step_records import to_store
+from ringwise.core.consistency import Level
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.linearizable import refuses
+from ringwise.core.errors import Busy, Failure
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.local.incoming import successor
+from ringwise.core.local.proposals import withdraw
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.peers.chunks import Row
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.replication.reads.read import ReadCoordinator
+from ringwise.core.replication.writes.batch import WriteBatch
+from ringwise.core.replication.writes.write import WriteCoordinator
+
+NOT_STORED = "a key has changed its kind meanwhile; try again"
+
+# The key, this node's own record when the steps ran, and the record that they have left.
+KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
+
+
+class ChosenChanges(NodeProtocol):
+    def __init__(
+        self,
+        shared: SharedState,
+        reads: ReadCoordinator,
+        writes: WriteCoordinator,
+        reservations: Reservations,
+        racing_sets: RacingSets,
+    ) -> None:
+        super().__init__(shared)
+        self._reads = reads
+        self._writes = writes
+        self._reservations = reservations
+        self.racing_sets = racing_sets
+
+    def store(
+        self,
+        changes: Sequence[KeyChange],
+        stored_at: NodeId,
+        since_ms: float,
+        again: Callable[[], None],
+        is_chosen: bool = True,
+    ) -> bool:
+        """Writes the changes of some keys of one group in one frame. Each key then gets the outcome of its write.
+
+        Returns False if nothing was written. Then one of the keys has got a failure, or `again` will be called.
+        `stored_at` is an owner that has the changes already, or b"". Plain SETs since `since_ms` may be written again (R11).
+        Changes that the owners have not agreed on may still be refused for lack of room.
+        """
+        # hot path
+        try:
+            merged = [self._merged(key, local, after) for key, local, after in changes]
+        except PageUnreadable as fault:
+            changes[0][0].failed(0, fault.failure)
+            return False
+        except Failure as failure:
+            changes[0][0].failed(0, failure.with_traceback(None))
+            return False
+        if (batch := self._batch_for(changes, stored_at, again, is_chosen)) is None:
+            return False
+        first_row = len(batch.rows)
+        add, store = self._writes.batches.add, self._shared.incoming.store
+        for key, after, present, state in merged:
+            try:
+                store(key.slot, key.row_key, present, state, successor, partial(add, batch, sink=key, index=0))
+            except PageUnreadable as fault:
+                key.failed(0, fault.failure)
+            else:
+                if batch.local:
+                    withdraw(self._shared.proposals, key.row_key, after)
+        if len(changes) > 1:
+            batch.joined = batch.joined.union(range(first_row + 1, len(batch.rows)))
+        for key, _, after in changes if self._reservations.with_sets else ():
+            if overlapping := self._reservations.overlapping_set(key.row_key, since_ms):
+                self.racing_sets.raise_set(key, overlapping, after)
+        return True
+
+    def _merged(self, key: LeasedKey, local: bytes, after: bytes) -> tuple[LeasedKey, bytes, bytes, bytes]:
+        """Returns the key, `after`, the key's present record, and what replaces that. Raises a Failure or PageUnreadable."""
+        # hot path
+        present = self._store.find(key.slot, key.row_key)
+        if present is local and type(after) is bytes:
+            return key, after, present, after
+        if present is None or (present is not local and refuses(present, after)):
+            raise Busy(NOT_STORED)
+        return key, after, present, to_store(local, present, after)
+
+    def _batch_for(
+        self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
+    ) -> WriteBatch | None:
+        """Returns the batch for the changes, or None. The open reads of any of their keys leave first (B1)."""
+        key = changes[0][0]
+        if open_reads := self._reads.open_keys:
+            key = next((each for each, _, _ in changes if each.row_key in open_reads), key)
+        batch = self._writes.batch_for(key.slot, key.row_key, key.level, False, again, key, 0, key.bucket, is_chosen)
+        if batch is None:
+            return None
+        if stored_at and batch.local and batch.need > 1:
+            return self._writes.batches.open_apart(batch, stored_at)
+        if not batch.local and self._topology.stores(self._peers.me, key.slot):
+            return self._writes.batches.open_apart(
+                batch, b""
+            )  # T4: this node gives up its place, and still has a vote.
+        return batch
+
+
+class Writer:
+    """Stores chosen changes of any groups one by one, and tells when all their writes have ended."""
+
+    __slots__ = ("_awaited", "_since_ms", "_then", "chosen")
+
+    def __init__(self, chosen: ChosenChanges, since_ms: float) -> None:
+        self.chosen = chosen
+        self._since_ms = since_ms
+        self._awaited = 0
+        self._then: Callable[[], None] | None = None
+
+    def expect(self, count: int, then: Callable[[], None]) -> None:
+        """Calls `then` when the writes of the next `count` changes have ended."""
+        self._awaited = count
+        self._then = then
+
+    def store(self, change: Change) -> bool:
+        """Begins the write of a change whose key is in memory. Returns False if it has failed at once, or has to wait."""
+        # hot path
+        changes = [(change, change.record, change.after)]
+        return self.chosen.store(changes, change.stored_at, self._since_ms, self.count_ended)
+
+    def count_ended(self) -> None:
+        self._awaited -= 1
+        if not self._awaited and self._then is not None:
+            then, self._then = self._then, None
+            then()
+
+
+class Change(Struct, LeasedKey, eq=False):
+    """The change of one key whose owners all had the same record, and the sink of its write."""
+
+    _writer: Writer
+    slot: int
+    row_key: bytes
+    bucket: Bucket
+    level: Level
+    record: bytes = b""
+    after: bytes = b""
+    floor: int = 0
+    row: Row = (0, b"", b"", b"")  # The other owners get the change in this form.
+    stored_at: NodeId = b""  # This owner has stored it already.
+    is_stored: bool = False  # W owners have it.
+    all_answered: bool | None = None
+
+    def hides(self, record: bytes, written: bytes) -> None:
+        self._writer.chosen.racing_sets.raise_set(self, record, written)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.is_stored = True
+        self._writer.count_ended()
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._writer.count_ended()

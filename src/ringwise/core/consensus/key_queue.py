@@ -1,0 +1,218 @@
+"""The steps that wait at one node for a key, or for a group of keys (R11). updates/key_queues.py serves the queues.
+
+    waiting ─ the lease is granted ─▶ running: they share one attempt ─▶ answered
+       ▲                                 │
+       └──── the attempt begins again ◀──┘
+
+Invariant (tests/test_house.py): only its own methods change a queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import filterfalse
+from math import inf
+from operator import attrgetter
+from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.roll_call import Roll
+from ringwise.core.consistency import Level
+from ringwise.core.errors import Failure
+from ringwise.core.leases.holder import Lease
+from ringwise.core.operations.group import Outcome, WideStep
+from ringwise.core.operations.table import Step
+from ringwise.core.replication.reads.batch import Names
+from ringwise.core.sink import Sink
+
+# These limit the steps of one attempt to a few milliseconds, and to half a frame: the names of replaced members go twice (B3).
+ATTEMPT_PARTS_MAX = 500
+ATTEMPT_BYTES_MAX = 128 * 1024
+NOTHING, GRANT, PROMISE = range(3)  # This is what steps that only read need from the owners.
+
+
+_is_asked_linearizable = attrgetter("asked.linearizable")
+
+
+class Waiting(Struct, eq=False):
+    """A step, from its arrival to its outcome."""
+
+    key: bytes
+    step: Step
+    level: Level
+    sink: Sink
+    index: int
+    arrived_ms: float
+    call: Roll | None  # This write barrier began after the step arrived.
+    decides: bool  # The step says so, or is linearizable.
+    asked: Level  # The client or a condition has asked for this level. At `linearizable`, changed keys become linearizable.
+    outcome: Outcome | Failure = b""  # This is that of its last run.
+    was_queued: bool = False  # It has waited for another leaseholder, so its deadline is later.
+
+    def answer(self) -> None:
+        """Gives the step's outcome to its sink."""
+        # hot path
+        outcome = self.outcome
+        if isinstance(outcome, bytes):
+            self.sink.replied(self.index, outcome)
+        elif isinstance(outcome, tuple):
+            self.sink.updated(self.index, outcome[0], outcome[1])
+        else:
+            self.sink.failed(self.index, outcome)
+
+    def is_abandoned(self) -> bool:
+        """Returns whether the step may write, and its client may have given it up (R22)."""
+        # hot path
+        return self.sink.is_abandoned(self.index) and not self.step.only_reads
+
+    def refuse(self, failure: Failure) -> None:
+        """Tells the sink that the read or the write has failed. A step that had failed by itself keeps its own error."""
+        self.sink.failed(self.index, self.outcome if isinstance(self.outcome, Failure) else failure)
+
+
+class Undecided(NamedTuple):
+    """One change that steps have proposed (R12), and that another leaseholder may still finish or drop."""
+
+    key: bytes
+    row_key: bytes
+    before: bytes
+    after: bytes
+    is_traceable: (
+        bool  # It is not if a plain SET has covered its dots, which it does whether the change takes effect or not.
+    )
+
+
+class Ending(Struct, frozen=True):
+    """How an attempt has ended. The outcomes of its steps are in the steps."""
+
+    failure: Failure | None = None
+    written: bytes = b""  # This is the new checksum of the key that gives the lease its name, if that was written.
+    undecided: Undecided | None = None  # This comes with an unknown outcome.
+    needs_fence: bool = False  # The owners have not agreed on the write, so it counts only if the lease has lasted.
+    runs_again: bool = False  # The steps have had no effect, and need a new lease.
+
+
+DONE = Ending()
+AGAIN = Ending(runs_again=True)
+
+End: TypeAlias = Callable[[Ending], None]
+
+
+class KeyQueue(Struct, eq=False):
+    """The steps of this node on one key or group."""
+
+    key: bytes  # For a group, this is its name.
+    slot: int
+    row_key: bytes
+    bucket: Bucket
+    lease: Lease
+    waiting: list[Waiting]
+    is_wide: bool  # The steps need more than the key that gives the lease its name (R12).
+    may_decide: bool  # One of the steps decides, or did.
+    has_scripts: bool  # One of the steps could use other keys of the group, or did.
+    running: list[Waiting] = []
+    needs: int = NOTHING  # It becomes GRANT after a read-only check has failed, and then PROMISE.
+    progress: tuple[bytes, float] | None = (
+        None  # While a step waits long, this is the key's checksum, and its last change.
+    )
+
+    def add(self, waiting: Waiting, is_wide: bool) -> None:
+        self.is_wide |= is_wide
+        self.may_decide |= waiting.decides
+        self.has_scripts |= isinstance(waiting.step, WideStep)
+        self.waiting.append(waiting)
+
+    def start(self, level: Level) -> None:
+        """Lets the first steps run: those that have this level, and as many as may share an attempt."""
+        # hot path
+        waiting = self.waiting
+        if level.synced:
+            self.may_decide = True
+        if len(waiting) == 1 and waiting[0].level is level:
+            self.running, self.waiting = waiting, self.running
+            return
+        count = parts = size = 0
+        for each in waiting:
+            its_parts = each.step.parts()
+            parts += 1 + len(its_parts)
+            size += sum(map(len, its_parts))
+            is_full = count and (parts > ATTEMPT_PARTS_MAX or size > ATTEMPT_BYTES_MAX)
+            if is_full or each.level.code != level.code:
+                break
+            count += 1
+        self.running, self.waiting = waiting[:count], waiting[count:]
+
+    def keep(self, count: int) -> None:
+        """Keeps so many steps running. The others go back to the front of the queue."""
+        if count < len(self.running):
+            self.waiting[:0] = self.running[count:]
+            self.running = self.running[:count]
+
+    def drop(self, steps: list[Waiting]) -> None:
+        """Removes steps, which the caller has to answer."""
+        is_dropped = {*steps}.__contains__
+        self.running = [*filterfalse(is_dropped, self.running)]
+        self.waiting[:] = filterfalse(is_dropped, self.waiting)
+
+    def finish(self) -> list[Waiting]:
+        """Removes the steps that have run, and returns them."""
+        # hot path
+        running, self.running = self.running, []
+        self.needs = NOTHING
+        return running
+
+    def forget_outcomes(self) -> None:
+        """Discards the outcomes of a run that has had no effect."""
+        for each in self.running:
+            each.outcome = b""
+
+    def widen(self) -> None:
+        """Notes that the steps need other keys of the group."""
+        self.is_wide = True
+
+    def require(self, needs: int) -> None:
+        """Notes that the first steps need at least this from the owners, even if they only read."""
+        self.needs = max(self.needs, needs)
+
+    def require_again(self, needs: int) -> None:
+        """Notes the same for the steps of a failed attempt. If none of them is left, the next ones begin with nothing."""
+        self.needs = max(self.needs, needs) if self.running else NOTHING
+
+    def note_fallback(self) -> None:
+        """Tells the running steps that a fallback node has counted. A script learns of it only from a proposer."""
+        self.is_wide |= self.may_widen()
+        for each in self.running:
+            each.sink.fallback_counted(each.index)
+
+    def note_checksum(self, checksum: bytes, now_ms: float) -> float:
+        """Notes the key's present checksum. Returns when it was last seen to change, or minus infinity."""
+        last, changed_ms = self.progress or (checksum, -inf)
+        if checksum != last:
+            changed_ms = now_ms
+        self.progress = checksum, changed_ms
+        return changed_ms
+
+    def forget_progress(self) -> None:
+        self.progress = None
+
+    # -- what the running steps need
+
+    def must_agree(self) -> bool:
+        """Returns whether a step decides, at a level that has a majority. A lone owner needs no agreement."""
+        lease = self.lease
+        return lease.is_exact and len(lease.owners) != 1 and any(each.decides for each in self.running)
+
+    def makes_linearizable(self) -> bool:
+        """Returns whether a step makes the keys that it changes linearizable."""
+        return True in map(_is_asked_linearizable, self.running)
+
+    def may_widen(self) -> bool:
+        """Returns whether a step could use other keys of the group."""
+        return any(isinstance(each.step, WideStep) for each in self.running)
+
+    def names(self) -> Names:
+        """Returns the members of a collection that the steps use, or None if they may use all."""
+        of_each = [each.step.names() for each in self.running]
+        return None if None in of_each else {name for names in of_each for name in names or ()}

@@ -1,0 +1,279 @@
+"""What a leaseholder does with a key (R11): it reads the key, makes a draft of it, and checks that it may be written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from msgspec import structs
+
+from ringwise.core.consensus.acceptor import StepAcceptor
+from ringwise.core.consensus.chosen import ChosenChanges
+from ringwise.core.consensus.key_queue import PROMISE, KeyQueue
+from ringwise.core.consensus.leased_key import SECOND_READ, LeasedKey
+from ringwise.core.consensus.linearizable_expiry import certain_ms
+from ringwise.core.consensus.linearizable_keys import LinearizableKeys
+from ringwise.core.consensus.racing_sets import PASSED_TIMEOUTS, RacingSets
+from ringwise.core.consensus.recovery import FORGET_SHARE
+from ringwise.core.consensus.roll_call import ROOM, RollCalls
+from ringwise.core.consensus.rounds import Rounds
+from ringwise.core.consensus.step_pause import StepPause
+from ringwise.core.consensus.step_terms import StepTerms
+from ringwise.core.consistency import MAJORITY, Level, level_named, with_sync
+from ringwise.core.data.causal_context import Context
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.keyspace.scan import ScanCoordinator
+from ringwise.core.leases.fence import Fences
+from ringwise.core.leases.granter import EVICTED
+from ringwise.core.leases.holder import Lease, Leases, Prepare
+from ringwise.core.leases.poll import Polls
+from ringwise.core.local.eviction import Eviction
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.marking import converted, has_expired, without_expired
+from ringwise.core.operations.strings import DELETE_KEY
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, Read, ReadReply, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.replication.reads.read import ReadCoordinator
+from ringwise.core.replication.writes.write import WriteCoordinator
+from ringwise.core.sink import Sink
+from ringwise.core.transfer.copying import Copying
+
+
+@dataclass(eq=False)
+class _HintQuestion(Request):
+    """Calls `then` for each owner that has a hint for a key, and no record (S7)."""
+
+    id: int
+    started_ms: float
+    peers: Peers
+    then: Callable[[], None]
+
+    def answer(self, link: Link, message: Answer) -> None:
+        self.peers.answered(link.peer, self.id)
+        if isinstance(message, ReadReply) and message.hinted and not message.differing:
+            self.then()
+
+
+class LeasedKeys(NodeProtocol):
+    """Serves the steps of this node, on whichever route they run. It also gives them the other protocols that they use."""
+
+    delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
+
+    def __init__(
+        self,
+        shared: SharedState,
+        reads: ReadCoordinator,
+        writes: WriteCoordinator,
+        scans: ScanCoordinator,
+        eviction: Eviction,
+        acceptor: StepAcceptor,
+        copying: Copying,
+        linearizable: LinearizableKeys,
+    ) -> None:
+        super().__init__(shared)
+        self._reads = reads
+        self._eviction = eviction
+        self.writes = writes
+        self.scan = scans.scan
+        self.copying = copying
+        self.acceptor = acceptor
+        self.reservations = acceptor.reservations
+        polls = Polls(shared)
+        self.roll_calls = RollCalls(shared, writes.floors)
+        self.leases = Leases(shared, self.reservations)
+        self.fences = Fences(shared, polls, self.reservations)
+        self.rounds = Rounds(shared, polls, acceptor, self.leases)
+        self.racing_sets = RacingSets(shared, writes, acceptor)
+        self.chosen = ChosenChanges(shared, reads, writes, self.reservations, self.racing_sets)
+        self.terms = StepTerms(shared, linearizable)
+        self.pause = StepPause(shared.long_steps)
+        self._lag = stamp_at(self._config.update_lag_ms)
+        self._half_lag = self._lag // 2
+        self.holding: set[object] = set()  # These proposers keep records of other owners.
+        self.inquiries = 0  # So many have begun.
+        self._proposals = shared.proposals
+
+    @property
+    def is_quiescent(self) -> bool:
+        """Returns whether no step keeps a record that it has read, which it could through several more reads (V8)."""
+        return not self.holding
+
+    def ask_owners(self, key: LeasedKey, again: bool = False) -> None:
+        """Reads the key at R owners. The key is the sink.
+
+        With `again`, all owners that are up in this data centre are read, because R of them may have evicted the key (S7).
+        """
+        level = key.level
+        if again:
+            serving = self._topology.serving[key.slot]
+            count = sum(self._peers.is_up(owner) and owner not in self._topology.distant for owner in serving)
+            key.note_second_read(count == len(serving))
+            level = level_named(b"r=%d,w=1" % count)
+            level = with_sync(level, len(serving)) if key.level.synced else level
+        if key.bucket.evicts:
+            self._ask_for_hints(key)
+        self._reads.get(key.key, level, key, SECOND_READ * again, key.bucket, key.names, ordered=False, raw=True)
+
+    def _ask_for_hints(self, key: LeasedKey) -> None:
+        """Finds out whether an owner has evicted a write that another one has missed (S7).
+
+        The read follows on the same links, so nothing has to wait for the answers. A miss asks nobody, unless repair has still
+        to compare the owners.
+        """
+        peers, slot, row_key = self._peers, key.slot, key.row_key
+        own = self._store.find(slot, row_key)
+
+        def note_remnant() -> None:
+            if self._store.find(slot, row_key) == own:  # else the answer is late
+                key.note_evicted_write()
+
+        owners = [each for each in peers.up(self._topology.serving[slot]) if each not in self._topology.distant]
+        if own == b"" and self._eviction.has_evicted_missed_write(row_key):
+            note_remnant()
+        elif own or not self._eviction.compared.issuperset(owners):
+            question = _HintQuestion(peers.next_id(), self._now.now_ms, peers, note_remnant)
+            frame = encode(Read(question.id, self._topology.epoch, False, [slot], [row_key], [b""]))
+            for owner in owners:
+                peers.ask(owner, question, frame)
+
+    def is_stale(self, lease: Lease) -> bool:
+        """Returns whether the lease is from other owners than the present ones, or its bucket was flushed."""
+        return self._topology.changed[lease.slot] > lease.epoch or lease.row_key[:BUCKET_BYTES] not in self._live
+
+    def has_regained_majority(self, lease: Lease) -> bool:
+        """Returns whether the lease lacked a majority that is back now, and may have granted the key to another node."""
+        if lease.owners or lease.is_exact:
+            return False
+        replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
+        up = [self._peers.me, *filter(replicas.may_be_needed, self._peers.up(replicas.writers))]
+        return replicas.needed(lease.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
+
+    def may_check(self, queue: KeyQueue) -> bool:
+        """Returns whether a read-only check could do: the lease's owners are enough for its level, and no step is open (R12)."""
+        lease = queue.lease
+        replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
+        if (
+            len(lease.owners) < replicas.needed(lease.level.r)
+            or replicas.moves
+            or self._writes_more(lease.slot, lease.level)
+        ):
+            return False
+        return queue.needs != PROMISE and lease.prepare is None and not self.acceptor.is_open(lease.row_key)
+
+    def is_promised(self, lease: Lease, prepare: Prepare, record: bytes) -> bool:
+        """Returns whether the grant stands for a prepare that has found this very record, and nothing open (R12)."""
+        # hot path
+        if record[CHECKSUM] != prepare.checksum or None in lease.told or lease.is_doubted or lease.has_lapsed:
+            return False
+        if self._store.waits_for_sync or self._store.failed:
+            return False
+        if (needs_conversion if prepare.is_synced else is_linearizable)(record):
+            return False
+        if self._now.now_ms - prepare.asked_ms >= self._config.request_timeout_ms * FORGET_SHARE:
+            return False  # a step may have ended here since, and be forgotten
+        if self._topology.epoch != lease.epoch and self.is_stale(lease):
+            return False
+        return self.acceptor.is_calm(lease.row_key, prepare.ballot, prepare.settled)
+
+    def share_used(self, lease: Lease) -> float:
+        """Returns the share of a request timeout that has passed since the lease was asked for, or its slot was last busy."""
+        return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._timeout_ms
+
+    def draft_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> Draft:
+        """Returns a draft of the record for a run of the steps. `is_merged` says that other owners have added to it."""
+        # hot path
+        wall_ms = self._now.wall_ms
+        if key.row_key in self._proposals:  # V2: a transaction whose lease has ended early has proposed it.
+            self.writes.batches.avoid_proposed(key.row_key)
+        if is_merged:
+            self._clock.follow(versions.max_stamp(record), wall_ms)
+        evicted_stamp, stamp = None, 0
+        if record or key.all_answered is None:
+            if lease.is_exact and not (key.bucket.grouped or lease.level.synced):
+                stamp = self._stamp(lease, record)
+        elif not key.all_answered:  # S7: the key may have been evicted, so its writes are later than that.
+            evicted_stamp = self._eviction.may_lack_upto(key.slot)
+            self._clock.follow(evicted_stamp + 2, wall_ms)  # They are also later than the tombstone.
+        key.record, key.floor = record, stamp  # type: ignore[misc]
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
+
+    def hide_evicted(self, draft: Draft, slot: int) -> None:
+        """Puts a tombstone below the changes of a key that a majority lacks. It hides another owner's old copy (S7)."""
+        draft.evicted_stamp, draft.stamp = max(self._eviction.may_lack_upto(slot), draft.stamp), 0
+        self._clock.follow(draft.evicted_stamp + 2, self._now.wall_ms)
+
+    def make_linearizable(self, draft: Draft, row_key: bytes) -> None:
+        """Prepares a draft for linearizable steps (R7). It converts an old record, and ends what has expired."""
+        # hot path
+        draft.is_linearizable = True
+        if not is_linearizable(record := draft.written):
+            return
+        state = converted(record, self._dots)
+        draft.wall_ms = certain_ms(self._now, state)
+        draft.record = after = without_expired(state, draft.wall_ms, self._dots)
+        if after is not state and self._shared.has_key_events and has_expired(state, draft.wall_ms):
+            self._shared.note_vanished(row_key, state)
+
+    def _stamp(self, lease: Lease, record: bytes) -> int:
+        """Returns a stamp below the plain SETs that are under way, and above the write of a late leaseholder (R11)."""
+        # hot path
+        now = self._clock.issue()
+        if now > (latest := lease.renewed_stamp + self._half_lag):  # another node may hold the key by now
+            now = latest
+        stamp = now - self._lag if not lease.barrier_stamp else max(now - self._lag, min(lease.barrier_stamp, now))
+        if lease.is_doubted:
+            return max(stamp, now - self._half_lag, min(versions.max_stamp(record), now) + ROOM)
+        return stamp
+
+    def with_tombstone(self, draft: Draft) -> bytes:
+        """Returns the record of a draft, with a tombstone if its key may have been evicted (S7).
+
+        The tombstone replaces the copy that another owner may have, but no newer key. So old members and increments do not
+        join a key that has begun anew.
+        """
+        record = draft.whole()
+        if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
+            return record
+        tombstone = self._dots.write(b"", structs.replace(DELETE_KEY, context=Context(stamp=draft.evicted_stamp)), 0)
+        tombstone = versions.with_mark(tombstone) if is_linearizable(record) else tombstone
+        return versions.merge(record, tombstone) if record else tombstone
+
+    def evicted_upto(self, queue: KeyQueue) -> int:
+        """Returns the stamp up to which pending changes may have been stored, replaced and evicted since, or 0 (S7)."""
+        if not queue.bucket.evicts:
+            return 0
+        old = self._clock.last - stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms)
+        return max(old, self._eviction.may_lack_upto(queue.slot))
+
+    def has_lost_last_write(self, lease: Lease) -> bool:
+        """Returns whether an owner of the lease has evicted a write of its key that another owner has missed (S7)."""
+        own = self.reservations.checksum(lease.row_key, self._store.find(lease.slot, lease.row_key))
+        return EVICTED in (own, *lease.told)
+
+    def without_remnant(self, record: bytes) -> bytes:
+        """Returns a tombstone above a record, because other owners may have evicted a later write (S7)."""
+        self._dots.retire(record)  # V2: a plain SET may come before this tombstone is stored
+        return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
+
+    def admits(self, key: LeasedKey, again: Callable[[], None], sink: Sink) -> bool:
+        """Returns whether a write of the key would be taken now. If not, the sink gets the reason, or `again` is called later."""
+        return self.writes.batch_for(key.slot, key.row_key, key.level, False, again, sink, 0, key.bucket) is not None
+
+    def is_on_too_few(self, key: LeasedKey) -> bool:
+        """Returns whether fewer owners than a write needs may have the record that was read."""
+        return key.differs or self._writes_more(key.slot, key.level)
+
+    def _writes_more(self, slot: int, level: Level) -> bool:
+        """Returns whether a write at this level needs owners that a read does not."""
+        if level.read_scope != level.write_scope:
+            return True
+        if level.w == level.r:
+            return False
+        replicas = self._topology.in_scope(self._topology.owner_set[slot], level.write_scope)
+        return replicas.needed(level.w) > replicas.needed(level.r)

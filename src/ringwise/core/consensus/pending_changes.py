@@ -1,0 +1,64 @@
+"""Finishes the changes that an earlier leaseholder has left pending (R12), by merging them into the drafts of a run."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_sync import has_all, is_stub
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable, refuses
+from ringwise.core.data.merging.validation import is_state, is_state_or_delta
+from ringwise.core.data.record import head_of
+from ringwise.core.local.step_rows import as_late_write, with_change
+from ringwise.core.operations.group import Drafts, OutOfReach
+from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.slices import paced
+from ringwise.core.transfer.staged_copies import StagedCopies
+
+
+class Unmerged(NamedTuple):
+    """Pending changes that are not in the drafts, by row key."""
+
+    late: dict[bytes, bytes]  # their keys have become linearizable since (V10)
+    lacking: dict[bytes, bytes]  # the stubs of copies that this node has not staged (V11)
+    passed: set[bytes]  # these are in the drafts, but have not seen the value that their key has
+
+
+def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
+    """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. It may pause."""
+    chunk, unmerged = decode_chunk(changes), Unmerged({}, {}, set())
+    for row_key, sent in paced(zip(chunk.rkeys, chunk.records, strict=True)):
+        if not sent:  # it names the decision on an intent (R17)
+            continue
+        change = (is_stub(sent) and staged.resolve(row_key, sent)) or sent
+        try:
+            draft = drafts.open(key_of(row_key), False)
+        except OutOfReach:
+            draft = None
+        if evicted_upto and draft is not None and not draft.record and _is_evictable(change, evicted_upto):
+            continue
+        if draft is not None and not refuses(draft.record, change):
+            if _has_passed(change, draft.record):
+                unmerged.passed.add(row_key)
+            draft.record = with_change(draft.record, change)
+            if is_stub(change) and not has_all(draft.record, change):
+                unmerged.lacking[row_key] = change
+        elif is_stub(change) and not staged.has_result(row_key, change):
+            unmerged.lacking[row_key] = change
+        elif state := as_late_write(change):
+            unmerged.late[row_key] = state
+    return unmerged
+
+
+def _is_evictable(change: bytes, upto: int) -> bool:
+    return is_state(change) and not is_linearizable(change) and versions.max_stamp(change) <= upto
+
+
+def _has_passed(change: bytes, record: bytes) -> bool:
+    if deltas.is_delta(change) and versions.is_hidden(record, record):  # an earlier race has left that value
+        return False
+    if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:
+        return False
+    return not (versions.seen_dots(change).has(*value.dot) or versions.has_seen_all(record, change))

@@ -1,0 +1,51 @@
+"""The level at which a step runs (R7), and the time for which it may wait (R11)."""
+
+from __future__ import annotations
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.key_queue import Waiting
+from ringwise.core.consensus.linearizable_keys import LinearizableKeys
+from ringwise.core.consistency import LINEARIZABLE, SYNCED, SYNCED_IN_EACH, with_sync
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.operations.table import COMMANDS, Step
+from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
+from ringwise.core.replication.shown import Shown
+from ringwise.core.sink import Sink
+
+
+class StepTerms(NodeProtocol):
+    def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
+        super().__init__(shared)
+        self._linearizable = linearizable
+
+    def shown(self, step: Step, sink: Sink) -> Sink:
+        """Returns a sink that gets the records of a linearizable key as a client may see them."""
+        return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
+
+    def make_linearizable(self, waiting: Waiting, bucket: Bucket, converts_keys: bool = False) -> None:
+        """Gives a step the level that it needs for a linearizable key. With `converts_keys`, it also makes its keys so."""
+        # hot path
+        slot = bucket.slot_of(waiting.key)
+        is_several = waiting.step.is_several
+        waiting.sink = self.shown(waiting.step, waiting.sink)
+        waiting.call = None
+        waiting.decides = True
+        waiting.level = with_sync(waiting.asked, len(self._topology.owners[slot])) if is_several else SYNCED
+        if converts_keys:
+            waiting.asked = LINEARIZABLE
+        if waiting.asked.linearizable and self._topology.spans_datacenters:
+            record = b"" if is_several else self._store.find(slot, bucket.row_key(waiting.key))
+            if self._linearizable.is_first_in_each(bucket, record or b""):
+                waiting.level = SYNCED_IN_EACH
+
+    def is_late(self, slot: int, waiting: Waiting) -> bool:
+        return self.deadline_ms(slot, waiting) <= self._now.now_ms
+
+    def deadline_ms(self, slot: int, waiting: Waiting) -> float:
+        """Returns when a step is refused. A slow node waits longer (B3), and so does a step behind a long one (B6)."""
+        timeout_ms = self._timeout_ms
+        since_ms = self._long_steps.since_ms(slot, waiting.arrived_ms)
+        # The other leaseholder may have renewed its lease after this step arrived, and then stopped.
+        if waiting.was_queued and not waiting.sink.is_forwarded():
+            since_ms = max(since_ms, waiting.arrived_ms + timeout_ms)
+        return since_ms + DEADLINE_TIMEOUTS * timeout_ms

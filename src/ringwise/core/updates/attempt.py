@@ -1,0 +1,331 @@
+"""One attempt to run the first steps of a queue, from the grant of their lease to their `Ending` (R11).
+
+    write barrier ─▶ routes.py chooses ─┬─ consensus/fast_path.py or consensus/proposer.py ─────────────────┬─▶ ended
+                                        └─ read, if the owners differ ─▶ run ─▶ one write ─▶ leases/fence.py ─┘
+
+The lower route is that of updates that merge, such as INCR, and it stands in this file.
+
+Invariant: a step uses only a read that began after it arrived, because a plain SET needs no lease.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.fast_path import FastPath
+from ringwise.core.consensus.key_queue import AGAIN, DONE, Ending, KeyQueue
+from ringwise.core.consensus.leased_key import SECOND_READ, LeasedKey
+from ringwise.core.consensus.leased_keys import LeasedKeys
+from ringwise.core.consensus.proposer import Proposers
+from ringwise.core.consensus.roll_call import Roll
+from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
+from ringwise.core.consistency import Level
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.errors import Failure
+from ringwise.core.fibers import current
+from ringwise.core.leases.granter import EVICTED, IN_GROUP, IS_LINEARIZABLE
+from ringwise.core.leases.holder import Lease
+from ringwise.core.local.shared_state import SharedState
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import WideStep
+from ringwise.core.replication.reads.batch import Names
+from ringwise.core.replication.writes.batch import WriteBatch
+from ringwise.core.updates.routes import (
+    AGREEMENT,
+    ANY_KEY,
+    EQUAL,
+    FAST_PATH,
+    GROUP,
+    LINEARIZE,
+    LOAD,
+    MERGE,
+    ONE_KEY,
+    PROMISED,
+    PROPOSER,
+    READ_ALL,
+    Finding,
+    Need,
+    choose_route,
+)
+
+_NO_CHECKSUM = frozenset({None, IS_LINEARIZABLE, IN_GROUP})  # An owner tells these in the place of one.
+
+
+class Means(Struct):
+    """The protocols of a node that its attempts use. `then` gets the ending of each attempt."""
+
+    shared: SharedState
+    keys: LeasedKeys
+    short_cut: ShortCut
+    fast_path: FastPath
+    proposers: Proposers
+    then: Callable[[KeyQueue, Ending], None]
+
+
+class Attempt(Struct, LeasedKey, eq=False):
+    """Runs the running steps of a queue. It is the sink of the read and the write of the key that gives the lease its name."""
+
+    _means: Means
+    _queue: KeyQueue
+    _lease: Lease
+    key: bytes
+    slot: int
+    row_key: bytes
+    bucket: Bucket
+    level: Level
+    differs: bool = False
+    all_answered: bool | None = None
+    is_remnant: bool = False
+    record: bytes = b""
+    floor: int = 0
+    _written: bytes = b""  # This is as in `Ending`.
+    _writes: int = 0  # So many have not ended.
+    _failure: Failure | None = None  # One of them has ended with this.
+
+    def begin(self) -> None:
+        """Waits for the write barrier of the last step, if it has one, and goes on."""
+        # hot path
+        running = self._queue.running
+        call = running[-1].call if running else None
+        if call is not None and call.epoch != self._lease.epoch:  # It may have asked other owners.
+            call = running[-1].call = self._means.keys.roll_calls.join(self.slot, self.level, self.bucket)
+        if call is None:
+            self._take_route()
+        elif call.is_over:
+            self._pass_barrier(call)
+        else:
+            call.waiting.append(partial(self._pass_barrier, call))
+
+    def _pass_barrier(self, call: Roll) -> None:
+        self._lease.note_barrier(call.stamp)
+        self._take_route()
+
+    def _take_route(self) -> None:
+        """Compares this node's record with what the grants have told, and takes the route that follows from that."""
+        # hot path
+        means, queue, lease = self._means, self._queue, self._lease
+        local = means.shared.store.find(self.slot, self.row_key)
+        own = means.keys.reservations.checksum(self.row_key, local)
+        is_equal = lease.compare(own) and own not in _NO_CHECKSUM
+        if not queue.running:  # They are past their deadline.
+            self._end(DONE)
+            return
+        promised = None if lease.prepare is None else means.fast_path.promised_record(queue, lease.prepare)
+        if promised is not None:
+            need, finding = GROUP, PROMISED  # The need does not matter then.
+        else:
+            need, finding = self._need(), EQUAL if is_equal else self._finding(own)
+        route = choose_route(need, finding)
+        if route is MERGE:
+            self._merge(b"", local)
+        elif route is FAST_PATH:
+            assert lease.prepare is not None and promised is not None
+            means.fast_path.run(queue, lease.prepare, promised, self._end)
+        elif route is PROPOSER:
+            self._propose(is_read=is_equal and not self.level.synced)
+        elif route is LOAD:
+            means.shared.loader.load(self.slot, self.row_key, self._take_route, partial(self.failed, 0))
+        elif route is LINEARIZE:
+            self._linearize()
+        elif route is READ_ALL:
+            self._ask_all()
+        else:
+            means.keys.ask_owners(self)
+
+    def _need(self) -> Need:
+        """Returns what the running steps need."""
+        # hot path
+        queue = self._queue
+        if queue.is_wide or self.level.synced:
+            return GROUP
+        if queue.may_decide and queue.must_agree():
+            return AGREEMENT
+        return ANY_KEY if queue.has_scripts and queue.may_widen() else ONE_KEY
+
+    def _finding(self, own: bytes | None) -> Finding:
+        """Returns what the grants have shown, if they are no read. `own` is what this node would tell in a grant."""
+        lease = self._lease
+        told = {own, *lease.told}
+        if IN_GROUP in told:
+            return Finding.OPEN_STEP
+        if own is None:
+            return Finding.ON_DISK
+        if IS_LINEARIZABLE in told:
+            return Finding.LINEARIZABLE
+        may_be_evicted = self.bucket.evicts and (b"" in told or EVICTED in told) and self.all_answered is None
+        if may_be_evicted and None not in told and self._means.shared.topology.distant.isdisjoint(lease.owners):
+            return Finding.EVICTED
+        return Finding.WERE_EQUAL if {*lease.told} == {None, own} else Finding.DIFFERENT
+
+    def _propose(self, is_read: bool) -> None:
+        self._means.proposers.start(self._queue, is_read, self._end)
+
+    def _linearize(self) -> None:
+        """Gives the steps on the key the linearizable level, which needs a new lease. A script finds that out by itself."""
+        queue = self._queue
+        for each in (*queue.running, *queue.waiting):
+            if each.key == self.key and not isinstance(each.step, WideStep):
+                self._means.keys.terms.make_linearizable(each, self.bucket)
+        if queue.running[0].level.synced:
+            self._end(AGAIN)
+        else:
+            queue.widen()
+            self._propose(is_read=False)
+
+    def _ask_all(self) -> None:
+        """Reads all owners, because those that were read may have evicted the key, or its last change (S7)."""
+        keys = self._means.keys
+        self.is_remnant = keys.has_lost_last_write(self._lease)
+        if self._queue.may_widen():
+            self._propose(is_read=True)
+        else:
+            keys.ask_owners(self, again=True)
+
+    # -- the route of updates that merge
+
+    def _merge(self, found: bytes, local: bytes | None = None) -> None:
+        """Runs the steps on this node's record, merged with what the other owners have, and writes the result.
+
+        `local` is this node's record, if the caller has just seen that it is an ordinary one.
+        """
+        # hot path
+        means, lease = self._means, self._lease
+        keys = means.keys
+        is_stale = means.shared.topology.epoch != lease.epoch and keys.is_stale(lease)
+        if lease.has_lapsed or is_stale or (not lease.owners and keys.has_regained_majority(lease)):
+            self._end(AGAIN)
+            return
+        if local is None and (local := self._ordinary_record(found)) is None:
+            return
+        try:
+            record = versions.merge(local, found) if found else local
+        except PageUnreadable as fault:
+            self._recover(fault)
+            return
+        if self.bucket.evicts:
+            if self.all_answered is None and not record:
+                self._ask_all()
+                return
+            if record and self.all_answered is not None and self.is_remnant:
+                record = keys.without_remnant(record)
+        batch = keys.writes.batch_for(
+            self.slot, self.row_key, self.level, False, self._take_route, self, 0, self.bucket
+        )
+        if batch is None:
+            return
+        draft = keys.draft_of(self, record, found != b"", lease)
+        if needs_fiber(self._queue, record):
+            means.shared.fibers.start(self._run_and_write, local, draft, batch, True)
+        else:
+            self._run_and_write(local, draft, batch, False)
+
+    def _ordinary_record(self, found: bytes) -> bytes | None:
+        """Returns this node's record. Returns None if the attempt has to load it, or if the key is linearizable."""
+        shared = self._means.shared
+        if (local := shared.store.find(self.slot, self.row_key)) is None:
+            shared.loader.load(self.slot, self.row_key, partial(self._merge, found), partial(self.failed, 0))
+        elif is_linearizable(local) or is_linearizable(found):
+            self._linearize()
+            return None
+        return local
+
+    def _run_and_write(self, local: bytes, draft: Draft, batch: WriteBatch, is_on_fiber: bool) -> None:
+        # hot path
+        means, queue, record = self._means, self._queue, self.record
+        fiber = current() if is_on_fiber else None
+        try:
+            if fiber is None:
+                after = means.short_cut.run_steps(queue, draft, None)
+            else:
+                after = means.shared.long_steps.run(self.slot, means.short_cut.run_steps, queue, draft, fiber)
+            if after is None or (fiber is not None and (fiber.waits or fiber.is_long)):
+                is_plain = record is local and not self.differs and self.all_answered is None
+                kept = draft if after is not None and is_plain else None
+                means.short_cut.give_way(queue, self.key, record, kept, is_plain, self._end)
+                return
+            if draft.evicted_stamp is not None:
+                after = means.keys.with_tombstone(draft)
+            if after is not record:
+                means.keys.writes.batches.add(batch, self.slot, self.row_key, local, after, self, 0)
+                self._written = after[CHECKSUM]
+                self._writes = 1
+        except PageUnreadable as fault:
+            self._recover(fault)
+            return
+        if after is record or type(record) is not bytes:
+            self._confirm(record, after)
+
+    def _confirm(self, record: bytes, after: bytes) -> None:
+        """Brings what the replies rest on to W owners (R2). A write has only the changes of a large record."""
+        keys = self._means.keys
+        if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):
+            self._writes += 1
+            keys.writes.confirm(self.key, after, self.level, self, 0, self.bucket, names)
+        elif not self._writes:
+            self._end(DONE)
+
+    def _recover(self, fault: PageUnreadable) -> None:
+        """Has a damaged page repaired, and begins again (S4). None of the steps has had an effect."""
+        self._queue.forget_outcomes()
+        self._means.shared.loader.recover(fault, partial(self._end, AGAIN), partial(self.failed, 0))
+
+    # -- the end
+
+    def _end(self, ending: Ending) -> None:
+        """Reports the ending, after the fence if it needs one."""
+        # hot path
+        lease = self._lease
+        if ending.needs_fence and not lease.is_safe() and lease.is_exact and ending.written and ending.failure is None:
+            self._means.keys.fences.check(lease, ending.written, partial(self._end_fenced, ending.written))
+        else:
+            self._means.then(self._queue, ending)
+
+    def _end_fenced(self, written: bytes, failure: Failure | None) -> None:
+        self._means.then(self._queue, Ending(failure, written))
+
+    # -- as the sink of its read and its write
+
+    def names(self) -> Names:
+        return self._queue.names()
+
+    def fallback_counted(self, index: int) -> None:
+        self._queue.note_fallback()
+
+    def most_owners_lack(self, index: int) -> None:
+        self.is_remnant = True
+
+    def found(self, index: int, record: bytes) -> None:
+        if self._queue.is_wide:
+            self._take_route()
+        else:
+            self._merge(record)
+
+    def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
+        # hot path
+        self._lease.note_acknowledgement(owner, batch_id, term)
+
+    def hides(self, record: bytes, written: bytes) -> None:
+        self._means.keys.racing_sets.raise_set(self, record, written)
+
+    def stored(self, index: int, record: bytes) -> None:
+        # hot path
+        self._writes -= 1
+        if not self._writes:
+            self._end(Ending(self._failure, self._written, None, True))
+
+    def failed(self, index: int, error: Failure) -> None:
+        if index == SECOND_READ:  # A quorum is enough, so one more owner must not fail the steps.
+            self.all_answered = False
+            self._take_route()
+        elif self._writes:
+            self._failure = error
+            self.stored(index, b"")
+        else:
+            self._end(Ending(error))
