@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -54,6 +54,7 @@ help:
 	@echo "make task-queues  Celery, dramatiq, RQ and BullMQ while nodes fail; ARGS='--only rq' chooses"
 	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
 	@echo "make install-checks  the installation on the oldest and the newest Python; needs micromamba"
+	@echo "make upgrade-check  five nodes are upgraded from the last release, one by one and under load (about three minutes)"
 	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
 	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian (about ten minutes)"
@@ -201,6 +202,9 @@ redis-suite: $(VENV)/.test
 
 install-checks: $(VENV)/.test
 	$(BIN)/python -m checks.install $(ARGS)
+
+upgrade-check: $(VENV)/.test
+	$(BIN)/python -m checks.upgrade $(ARGS)
 
 release-fixture: $(VENV)/.test
 	@scripts/debian-packages libfaketime

@@ -442,9 +442,8 @@ class LsmEngine:
             with suppress(ReadFailed), self._reading():  # It notes the damage, which a salvage then removes.
                 self._compactions.divide_wide_tables()
             self._compactions.start_if_room()
-            if (
-                has_shrunk
-            ):  # Until the rest of level 0 is compacted, the reserve would be so large that writes are refused.
+            # Until the rest of level 0 is compacted, the reserve would be so large that writes are refused.
+            if has_shrunk:
                 self._compactions.wait()
         except Exception as error:  # rocksdict raises bare Exception
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
