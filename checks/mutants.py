@@ -57,7 +57,7 @@ FILES = (
     "core/replication/writes/batch.py",
     # The proposer and the acceptor of R12.
     "core/updates/attempt.py",
-    "core/updates/key_queues.py",
+    "core/updates/leaseholder.py",
     "core/consensus/rounds.py",
     "core/consensus/chosen.py",
     "core/consensus/agreement.py",

@@ -289,8 +289,9 @@ def test_a_queue_and_a_lease_have_one_owner(name, owner):
         (r"class \w+\((Poll|Round)\)", {"consensus/rounds.py", "leases/fence.py"}),
         (r"encode\((PrepareStep|AcceptSteps?|LockGroups)\b", set()),
         (r"\bkeep_replaced\(", {"local/late_writes.py", "local/incoming.py"}),
+        (r"\bstore_chunk\(", {"local/journal.py", "local/incoming.py"}),
     ],
-    ids=["routes", "rounds", "accepts", "incoming records"],
+    ids=["routes", "rounds", "accepts", "incoming records", "incoming frames"],
 )
 def test_a_job_of_the_write_path_has_one_place(pattern, files):
     assert files_with(pattern, "core") == {f"core/{file}" for file in files}

@@ -86,7 +86,7 @@ def test_a_look_ignores_the_late_acknowledgement_of_an_earlier_write(scene):
     """Its lease has never had a grant if that write went on without a majority."""
     scene.command("hold", "a>*")
     assert scene.command("a>", "MGET {k}a {k}b") == []
-    (queue,) = scene.node("a").updates.queues.by_name.values()
+    (queue,) = scene.node("a").updates.leaseholder.by_name.values()
     assert queue.lease.has_no_grants
     queue.lease.note_acknowledgement(scene.ids["b"], 1, 1)
     assert scene.command("deliver") == ["a< [nil, nil]"]

@@ -1,4 +1,4 @@
-"""The steps that wait at one node for a key, or for a group of keys (R11). updates/key_queues.py serves the queues.
+"""The steps that wait at one node for a key, or for a group of keys (R11). updates/leaseholder.py serves the queues.
 
     waiting ─ the lease is granted ─▶ running: they share one attempt ─▶ answered
        ▲                                 │

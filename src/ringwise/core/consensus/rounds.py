@@ -1,4 +1,4 @@
-"""The rounds of Paxos (R12). Every prepare and every accept of this node leaves through `Round.send`.
+"""The rounds of Paxos (R12). Every accept leaves through `Round.send`, as does each prepare that travels by itself.
 
     promise ─▶ accept ─▶ store, by chosen.py ─▶ settle
 

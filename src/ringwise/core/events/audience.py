@@ -75,7 +75,7 @@ class Audience(NodeProtocol):
             while self._now.now_ms < since_ms + self._timeout_ms / 2 and (
                 self._peers.has_pending(request)
                 or self._loader.has_pending(load)
-                or self._updates.queues.has_step_from(since_ms)
+                or self._updates.leaseholder.has_step_from(since_ms)
             ):
                 yield True
 

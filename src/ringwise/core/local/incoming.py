@@ -1,9 +1,9 @@
-"""Merges a record into this node's own, whichever way it has come: by a write, a hint, a repair or a chosen step (V1, V10).
+"""Stores the records that come to this node, whichever way: by a write, a hint, a repair or a chosen step (V1, V10).
 
     merge ─▶ keep what the result sets aside as a late write ─▶ store
 
-A frame of records that were made from this node's own needs no merge. The store proves that by their checksums, and takes them
-together (`Journal.store_chunk`).
+Most records of a frame were made from this node's own, and need no merge. `store_successors` takes these together.
+Only a restore into a new cluster, and the repair of an unreadable record, replace a record instead.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.local.journal import Journal
 from ringwise.core.local.late_writes import LateWrites
+from ringwise.core.peers.chunks import Chunk
 
 Merge: TypeAlias = Callable[[bytes, bytes], bytes]  # It gets this node's record, and the incoming one.
 Put: TypeAlias = Callable[
@@ -31,6 +32,14 @@ class IncomingRecords:
     def __init__(self, journal: Journal, late_writes: LateWrites) -> None:
         self._journal = journal
         self._late_writes = late_writes
+
+    def store_successors(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
+        """Stores the records of a frame whose bases are the checksums of this node's records.
+
+        Returns the positions of the others, each of which needs `store`. With `only_absent`, it takes only new keys.
+        """
+        # hot path
+        return self._journal.store_chunk(chunk, encoded, only_absent)
 
     def store(
         self,

@@ -111,7 +111,7 @@ class Intake(NodeProtocol):
             if self._store.find(rows.slots[0], rows.rkeys[0]):  # then it probably has most of these keys
                 self._note_bases(rows)
             encoded = encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records)
-            refused = self._journal.store_chunk(rows, encoded, only_absent=not any(rows.bases))
+            refused = self._shared.incoming.store_successors(rows, encoded, only_absent=not any(rows.bases))
         size_bytes = sum(map(len, rows.records)) - sum(len(rows.records[at]) for at in refused)
         self._note_gain(len(rows.rkeys) - len(refused), size_bytes)
         return [rows.rkeys[at] for at in refused]

@@ -138,7 +138,7 @@ class Replica(NodeProtocol):
             self._reservations.note_sets(rkeys, chunk.records)
         is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(rkeys[0])
         if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
-            others = self._journal.store_chunk(chunk, message.chunk)
+            others = self._incoming.store_successors(chunk, message.chunk)
             if not others:
                 reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
                 if self._pending_groups and type(message) is messages.Sets:

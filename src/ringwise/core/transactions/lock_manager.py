@@ -184,7 +184,7 @@ class LockManager(NodeProtocol):
     def _enforce(self, entry: _Entry) -> None:
         entry.stage, entry.enforced_ms, names = DRAINING, self._now.now_ms, entry.lock.names
         self._locked.enforce(entry.decision, entry.lock)
-        entry.with_steps = [group for group in self._updates.queues.by_name if lock_name(group) in names]
+        entry.with_steps = [group for group in self._updates.leaseholder.by_name if lock_name(group) in names]
         for group in [each for each in self._reservations.names if lock_name(each) in names]:
             entry.reserved.add(group)
             self._reservations.after_holder(group, partial(self._note_released, entry, group))
@@ -195,7 +195,7 @@ class LockManager(NodeProtocol):
 
     def _is_drained(self, entry: _Entry) -> bool:
         """A step that takes a request timeout is not awaited, because the lock would keep its deadline from running."""
-        while entry.with_steps and not self._updates.queues.has_step_on(entry.with_steps[-1], entry.enforced_ms):
+        while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()
         return not (entry.with_steps or entry.reserved) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms
 

@@ -181,7 +181,7 @@ class PartVoting:
         if locked.locks and any(locked.is_locked_by_other(self._attempt, name) for name in names):
             return True
         is_proposed = not self._shared.proposals.keys().isdisjoint([each.row_key for each in changes])
-        return is_proposed or any(map(self._tools.updates.queues.runs_without_lease, names))
+        return is_proposed or any(map(self._tools.updates.leaseholder.runs_without_lease, names))
 
     def _agree(self, frames: list[Frame], with_intents: bool) -> None:
         # hot path

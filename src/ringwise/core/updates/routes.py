@@ -1,6 +1,7 @@
-"""Chooses the route of the steps that have got their lease (R11, R12). This is the only place where that is decided.
+"""Chooses the route of the steps that have got their lease (R11, R12).
 
-The route follows from two facts: what the steps need, and what the grants have shown of the key.
+The route follows from two facts: what the steps need, and what the grants have shown of the key. Steps that turn out to need
+more on their route, such as another key or a page from the disk, give way to the proposer, which can serve any step.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 a step ─┬─ this node is no owner ─▶ replication/forwarding.py
         ├─ a transaction has locked its group ─▶ it waits (R20)
         ├─ several owners use its key all the time ─▶ bundling.py
-        └─ otherwise ─▶ the queue of its key or group (key_queues.py)
+        └─ otherwise ─▶ the queue of its key or group (leaseholder.py)
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.sink import NullSink, Sink
 from ringwise.core.updates.bundling import Bundling
-from ringwise.core.updates.key_queues import PASS_LOCKS, KeyQueues
+from ringwise.core.updates.leaseholder import PASS_LOCKS, Leaseholder
 from ringwise.core.updates.queue_timers import KEY_IS_BUSY
 
 WAITING_MAX = 10_000  # So many steps may wait for one key or group.
@@ -57,7 +57,7 @@ class Updates(NodeProtocol):
         self._roll_calls = keys.roll_calls
         self._bundling = Bundling(shared, forwarding, keys, self.run)
         self._bundled_names = self._bundling.names
-        self.queues = KeyQueues(shared, keys, forwarding, self._bundling, self.run, resolve)
+        self.leaseholder = Leaseholder(shared, keys, forwarding, self._bundling, self.run, resolve)
 
     def run(
         self,
@@ -91,7 +91,7 @@ class Updates(NodeProtocol):
             Waiting(key, step, level, sink, index, arrived_ms, None, False, level), leased, bucket
         ):
             return
-        queue = self.queues.by_name.get(leased)
+        queue = self.leaseholder.by_name.get(leased)
         is_owner = self._me in self._topology.serving[slot]
         may_be_linearizable = is_owner and (queue is None or name != key or queue.lease.level.synced)
         record = self._store.find(slot, row_key) if may_be_linearizable else b""
@@ -117,9 +117,9 @@ class Updates(NodeProtocol):
             ):
                 return
             if queue is None:
-                self.queues.open(name, slot, leased, bucket, waiting, is_wide)
+                self.leaseholder.open(name, slot, leased, bucket, waiting, is_wide)
             else:
-                self.queues.join(queue, waiting, is_wide)
+                self.leaseholder.join(queue, waiting, is_wide)
 
     def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
         """Lets a step wait while a transaction has locked its group (R20). Returns False if the step can run now."""

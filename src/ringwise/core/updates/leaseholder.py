@@ -52,8 +52,8 @@ PASS_LOCKS = frozenset(
 )  # The transaction that has a lock may need these steps (R20).
 
 
-class KeyQueues(NodeProtocol):
-    """The queues of this node. A step that has to begin anew, perhaps at another node, goes back to `run`."""
+class Leaseholder(NodeProtocol):
+    """Has the queues of this node. A step that has to leave its queue, perhaps for another node, goes back to `run`."""
 
     def __init__(
         self,
