@@ -3,7 +3,7 @@
 import pytest
 from tests.core.consensus.wiretap import Wiretap
 
-from ringwise.core.peers.messages import AcceptStep, AcceptSteps, LockGroups, PrepareStep, StepQuestions
+from ringwise.core.peers.messages import AcceptStep, AcceptSteps, LockGroups, PrepareStep, StepQuestions, Write
 
 
 def on_groups(count, value="1"):
@@ -35,9 +35,10 @@ def test_no_step_waits_if_a_shared_frame_is_lost():
     assert scene.play("cut a>b") == ["a< OK"] * 3
 
 
-def test_an_owner_that_has_answered_a_shared_frame_does_not_become_late():
+@pytest.mark.parametrize("count", [1, 3])
+def test_an_owner_that_has_voted_does_not_become_late(count):
     scene = Wiretap(request_timeout_ms=100)
-    assert scene.at_once("a", on_groups(3)) == ["a< OK"] * 3
+    assert scene.at_once("a", on_groups(count)) == ["a< OK"] * count
     assert scene.play("tick 150", "a> RW.AT all SET k v") == ["a< OK"]
 
 
@@ -92,3 +93,11 @@ def test_a_large_accept_gets_more_time_before_the_third_owner_is_asked(size, is_
     assert not scene.play("stall a>b AcceptStep", f"a> MSET {{k}}a {'v' * size} {{k}}b 1", "tick 20")
     assert scene.play("tick 40") == ["a< OK"] * (not is_patient)
     assert scene.play("tick 80") == ["a< OK"] * is_patient
+
+
+@pytest.mark.parametrize("keys", [2, 3])
+def test_the_write_of_a_step_stays_in_one_frame(keys):
+    scene = Wiretap(frame_bytes_max=300)
+    lines = ["MSET " + " ".join(f"{{{tag}}}{number} {'v' * 400}" for number in range(keys)) for tag in "xy"]
+    assert scene.at_once("a", lines) == ["a< OK"] * 2
+    assert len(scene.sent("a>c", Write)) == 2

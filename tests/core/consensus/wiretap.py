@@ -5,6 +5,13 @@ from dataclasses import replace
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
+# Each kind of agreed step, with its reply. All of them add 1 to the key {k}a.
+STEPS = {
+    "one key": ("INCRBY {k}a 1", "1"),
+    "a group": ("MULTI; INCR {k}a; INCR {k}b; EXEC", "[1, 1]"),
+    "two groups": ("MULTI; INCR {k}a; INCR j; EXEC", "[1, 1]"),
+}
+
 
 class Wiretap(Scene):
     """a, b and c own the key k. The leases of a come from b, and those of b and c from a."""
