@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
-from itertools import pairwise
+from itertools import pairwise, product
 from unittest.mock import patch
 
 import pytest
@@ -81,6 +82,22 @@ def test_both_parsers_return_the_same(data: bytes, cuts: list[int], limits: Limi
 def test_well_formed_requests_are_returned_unchanged(requests: list[Request], cuts: list[int]) -> None:
     pieces = cut(b"".join(encode(*request) for request in requests), cuts)
     assert outcome(RequestParser(), pieces) == (requests, "")
+
+
+@pytest.mark.parametrize("count", range(2, 6))
+def test_a_short_request_with_one_wrong_byte_is_the_same_to_both_parsers(count: int) -> None:
+    """The right request comes first, so that the parser has seen its head."""
+    data = encode(b"SET", *[b"k" * 10] * (count - 1))
+    for at, byte in product(range(len(data) + 1), (b"", b"0", b"3", b"-", b"\r\n")):
+        for damaged in (data[:at] + byte + data[at + 1 :], data[:at] + byte + data[at:]):
+            assert outcome(RequestParser(), [data, damaged]) == outcome(PureParser(), [data, damaged])
+
+
+def test_ever_new_names_of_commands_do_not_fill_the_memory() -> None:
+    parser, before = RequestParser(), sys.getallocatedblocks()
+    for number in range(20_000):
+        assert parser.feed(encode(name := b"name%d" % number, b"k")) == [[name, b"k"]]
+    assert sys.getallocatedblocks() - before < 20_000
 
 
 def test_every_single_split_of_a_pipeline() -> None:

@@ -34,6 +34,9 @@ _LENGTHS = [b"$%d" % length for length in range(16 * 1024)]
 _length_of = _LENGTHS.__getitem__
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # of a request, by its header
 _LINES_MAX = 8 * 1024  # a value with more line ends is left to the other parsers
+_TWO, _THREE, _FOUR, _FIVE = b"2345"
+_HEADS: dict[bytes, tuple[bytes, int]] = {}  # It has results of `_parse_head`.
+_HEAD_BYTES_MAX, _HEADS_MAX = 64, 4096
 _LONG_BYTES = 64 * 1024  # of an argument
 _MANY = 32  # arguments: so many are worth an attempt to parse them together
 _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
@@ -103,15 +106,51 @@ class RequestParser:
         self._bytes_max = min(limits.bulk_bytes_max, limits.request_bytes_max // (1 + ARGUMENT_OVERHEAD_BYTES // 6))
 
     def feed(self, data: bytes) -> list[Request]:
-        if self._idle:
-            return (
-                _parse_short(data) or (len(data) <= self._bytes_max and _parse_uniform(data)) or self._parse_fast(data)
-            )
+        """Splits the bytes at CRLF if they are exactly one request with two to five short arguments. Clients without pipelines
+        send these, and hiredis would take more than twice as long.
+
+        The result is certain: if the number of lines and all lengths are right, no split was inside an argument.
+        """
+        # hot path
+        if not self._idle:
+            return self._finish_request(data)
+        try:
+            digit = data[1]
+            if digit == _TWO:
+                head, key, rest = data.rsplit(b"\r\n", 2)
+                name, key_bytes = _HEADS.get(head) or _parse_head(head)
+                if len(key) == key_bytes and not rest:
+                    return [[name, key]]
+            elif digit == _THREE:
+                head, key, third, value, rest = data.rsplit(b"\r\n", 4)
+                name, key_bytes = _HEADS.get(head) or _parse_head(head)
+                if len(key) == key_bytes and third == _LENGTHS[len(value)] and not rest:
+                    return [[name, key, value]]
+            elif digit == _FOUR:
+                head, key, third, one, fourth, two, rest = data.rsplit(b"\r\n", 6)
+                name, key_bytes = _HEADS.get(head) or _parse_head(head)
+                if len(key) == key_bytes and third == _LENGTHS[len(one)] and fourth == _LENGTHS[len(two)] and not rest:
+                    return [[name, key, one, two]]
+            elif digit == _FIVE:
+                head, key, third, value, fourth, one, fifth, two, rest = data.rsplit(b"\r\n", 8)
+                name, key_bytes = _HEADS.get(head) or _parse_head(head)
+                is_whole = len(key) == key_bytes and third == _LENGTHS[len(value)] and not rest
+                if is_whole and fourth == _LENGTHS[len(one)] and fifth == _LENGTHS[len(two)]:
+                    return [[name, key, value, one, two]]
+        except (IndexError, ValueError):  # It has too few lines, or an argument that is longer than the table.
+            pass
+        return (len(data) <= self._bytes_max and _parse_uniform(data)) or self._parse_fast(data)
+
+    def _finish_request(self, data: bytes) -> list[Request]:
         requests = self._parse_slowly(data, 1)
         if requests and not self._idle:
             self._idle = True
             requests += self._parse_fast(self._pure.take_rest())
         return requests
+
+    def refuse(self, reason: str) -> None:
+        """Sets `error` for a reason that the caller has found."""
+        self.error = reason
 
     def _parse_slowly(self, data: bytes, limit: int = -1) -> list[Request]:
         pure = self._pure
@@ -155,44 +194,28 @@ class RequestParser:
         return list(filter(None, requests)) + self._parse_slowly(data[len(packed) :])
 
 
-def _parse_short(data: bytes) -> list[Request] | None:
-    """The request, if `data` is exactly one with two to five short arguments. Clients without pipelines send these.
+def _parse_head(head: bytes) -> tuple[bytes, int]:
+    """Returns the name of a command and the length of its key, from the lines before the key, such as `*2 $3 GET $16`.
 
-    To split the bytes at CRLF takes half as long as hiredis. The result is certain: if the number of lines and all lengths are
-    right, no split was inside an argument.
+    The length is -1 for any other bytes. Clients repeat few heads, so `_HEADS` remembers the right ones.
     """
-    parts = data.split(b"\r\n", 12)
-    count = len(parts)
-    try:
-        if count == 6:
-            head, first, name, second, key, rest = parts
-            if head == b"*2" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
-                return [[name, key]]
-        elif count == 8:
-            head, first, name, second, key, third, value, rest = parts
-            if head == b"*3" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
-                return [[name, key, value]] if third == _LENGTHS[len(value)] else None
-        elif count == 10:
-            head, first, name, second, key, third, one, fourth, two, rest = parts
-            if head == b"*4" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
-                is_whole = third == _LENGTHS[len(one)] and fourth == _LENGTHS[len(two)]
-                return [[name, key, one, two]] if is_whole else None
-        elif count == 12:
-            head, first, name, second, key, third, value, fourth, one, fifth, two, rest = parts
-            if head == b"*5" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
-                is_whole = (
-                    third == _LENGTHS[len(value)] and fourth == _LENGTHS[len(one)] and fifth == _LENGTHS[len(two)]
-                )
-                return [[name, key, value, one, two]] if is_whole else None
-    except IndexError:  # an argument longer than the table
-        pass
-    return None
+    if len(head) > _HEAD_BYTES_MAX or len(lines := head.split(b"\r\n")) != 4:
+        return b"", -1
+    count, name_header, name, key_header = lines
+    key_bytes = int(key_header[1:]) if key_header[1:].isdigit() else -1
+    is_short = 0 <= key_bytes < len(_LENGTHS) and key_header == _LENGTHS[key_bytes]
+    if not (is_short and count in _LINES and name_header == _LENGTHS[len(name)]):
+        return b"", -1
+    if len(_HEADS) >= _HEADS_MAX:
+        _HEADS.clear()
+    _HEADS[head] = name, key_bytes
+    return name, key_bytes
 
 
 def _parse_uniform(data: bytes) -> list[Request] | None:
     """The requests, if all have the same number of short arguments. Pipelines often repeat a command.
 
-    This works as `_parse_short`, but checks the same argument of all requests at once.
+    This works as `RequestParser.feed`, but checks the same argument of all requests at once.
     """
     parts = data.split(b"\r\n", _LINES_MAX)
     width = _LINES.get(parts[0], 0)
@@ -320,7 +343,7 @@ class PureParser:
         return size
 
     def _parse_short_arguments(self, buffer: bytes, at: int) -> int:
-        """Many at once, as `_parse_short` does it. It leaves the last one, and all from the first that is not plain."""
+        """Many at once, as `RequestParser.feed` does it. It leaves the last one, and all from the first that is not plain."""
         limits = self._limits
         parts = buffer[at : at + min(len(_LENGTHS), limits.bulk_bytes_max)].split(b"\r\n", 2 * self._missing - 2)[:-1]
         are_whole = [*map(eq, map(_length_of, map(len, parts[1::2])), parts[::2]), False]
