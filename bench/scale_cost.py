@@ -48,8 +48,8 @@ class BusyCluster(Cluster):
         super().__init__(directory, document_of(size))
         self._random = random.Random(1)
         self._sessions = {node: self.sessions(node, CLIENTS) for node in self.nodes}
-        for node, sessions in self._sessions.items():  # Time stands still, so no node would add places by itself (B7).
-            sessions[0].clients.admission_at(node).uncounted_max = CLIENTS + 1
+        for node, sessions in self._sessions.items():  # Time stands still, so no node would add permits by itself (B7).
+            sessions[0].client.clients.admission_at(node).uncounted_max = CLIENTS + 1
         self._keys = [b"key:%012d" % number for number in range(KEYS * size)]
         serving = self.nodes[0].topology.serving
         self._own = {node: [key for key in self._keys if serving[slot_of(key)][0] == node.id] for node in self.nodes}

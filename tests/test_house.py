@@ -295,3 +295,58 @@ def test_a_queue_and_a_lease_have_one_owner(name, owner):
 )
 def test_a_job_of_the_write_path_has_one_place(pattern, files):
     assert files_with(pattern, "core") == {f"core/{file}" for file in files}
+
+
+CONNECTION = SOURCE / "server" / "connection"
+# Everybody adds to the counters of the node, and to that of a bucket.
+COUNTERS = re.compile(r"(.*\.)?_?clients\.\w+|.*\.bucket\.requests")
+
+
+def connection_classes() -> dict[str, ast.ClassDef]:
+    trees = [ast.parse(file.read_text()) for file in CONNECTION.glob("*.py")]
+    return {node.name: node for tree in trees for node in tree.body if isinstance(node, ast.ClassDef)}
+
+
+def assigned_attributes(tree: ast.AST) -> list[ast.Attribute]:
+    counted = {
+        node.target
+        for node in ast.walk(tree)
+        if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Add)
+        if COUNTERS.fullmatch(ast.unparse(node.target))
+    }
+    attributes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute) and node not in counted)
+    return [node for node in attributes if not isinstance(node.ctx, ast.Load)]
+
+
+def fields_of(definition: ast.ClassDef) -> set[str]:
+    declared = {node.target.id for node in definition.body if isinstance(node, ast.AnnAssign)}
+    return declared | {node.attr for node in assigned_attributes(definition)}
+
+
+def test_only_its_own_class_assigns_a_field_of_a_connection():
+    """Outside the package, an object of a connection is known by its name, such as `call.client.login`."""
+    classes = connection_classes()
+    names = {re.sub(r"(?<=.)([A-Z])", r"_\1", name).lower() for name in classes} | fields_of(classes["Client"])
+    names = names - {"node", "now"} | {"queue"}
+    users = files_with(r"\bclient\b", "server") | files_with(r"from ringwise\.server\.connection\b")
+    for file in sorted({*CONNECTION.glob("*.py"), *(SOURCE / name for name in users)}):
+        for target in assigned_attributes(ast.parse(file.read_text())):
+            owner = ast.unparse(target.value).rpartition(".")[2].lstrip("_")
+            is_foreign = owner != "self" if file.parent == CONNECTION else owner in names
+            assert not is_foreign, f"{file.name}: {ast.unparse(target)}"
+
+
+def test_no_class_of_a_connection_shares_fields_with_a_subclass():
+    """The sessions of the other ports are subclasses, which only choose parts."""
+    classes = connection_classes()
+    with_fields = "|".join(name for name, definition in classes.items() if fields_of(definition))
+    for file in files_with(rf"(?m)^class \w+\(.*\b({with_fields})\b", "server"):
+        tree = ast.parse((SOURCE / file).read_text())
+        for definition in (node for node in tree.body if isinstance(node, ast.ClassDef)):
+            if any(re.fullmatch(with_fields, ast.unparse(base)) for base in definition.bases):
+                assert "self" not in {node.id for node in ast.walk(definition) if isinstance(node, ast.Name)}, file
+
+
+def test_only_admission_control_changes_who_holds_a_permit():
+    changes = r"holders(\[.*\] = |\.(pop|clear|update|setdefault))|del \S*holders\[|= \S+\.holders$"
+    assert files_with(f"(?m){changes}", "server") == {"server/connection/admission_control.py"}

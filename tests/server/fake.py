@@ -450,7 +450,8 @@ class FakeNode:
 
     def end_turn(self) -> None:
         while self.dirty:
-            dirty, self.dirty = self.dirty, []
+            dirty = self.dirty.copy()
+            self.dirty.clear()
             for session in dirty:
                 session.flush()
 

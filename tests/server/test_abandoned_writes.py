@@ -223,8 +223,8 @@ def test_a_move_that_has_taken_its_member_is_finished():
     scene = Scene()
     assert scene.client()("RW.AT all SADD source member") == 1
     client = scene.send(scene.node, "RW.AT one SMOVE source target member")
-    scene.until(lambda: b"target" in client.session.written)
-    client.session.patience.has_left = True
+    scene.until(lambda: b"target" in client.session.client.written.keys)
+    client.session.client.permit.patience.has_left = True
     scene.wait(100)
     assert scene.client()("RW.AT all SMEMBERS target") == ["member"]
 

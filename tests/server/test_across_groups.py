@@ -121,7 +121,10 @@ def test_nor_that_of_a_script_which_only_reads_or_has_stayed_in_its_group_so_far
     line = script("return redis.call('GET', redis.call('GET', KEYS[1]) or KEYS[1])", "a").replace("EVAL", "EVAL_RO")
     assert (ask(line), ask("MSET a b b old")) == (None, "OK")
     replies = []
-    ask.session._write = lambda data, write=ask.session._write: (replies.append(data), write(data))
+    ask.session.client.transport.write = lambda data, write=ask.session.client.transport.write: (
+        replies.append(data),
+        write(data),
+    )
     ask(f"{line}; SET b new")
     assert parsed(b"".join(replies)) == ["old", "OK"]
 
@@ -131,7 +134,7 @@ def test_scripts_on_the_keys_that_they_name_run_side_by_side():
     ask, source = cluster.client(), "return redis.call('INCR', KEYS[1])"
     ask(script(source, "a"))
     ask.start(says(f"INCR x; {script(source, 'a')}; {script(source, 'b')}"))
-    cluster.until(lambda: ask.session.order.updating == {b"a", b"b"})
+    cluster.until(lambda: ask.session.client.order.updating == {b"a", b"b"})
 
 
 def test_what_a_script_draws_is_what_it_stores():
@@ -295,7 +298,7 @@ def test_a_watch_that_fails_for_some_groups_watches_none():
     ask, keys = cluster.client(cluster.nodes[0]), " ".join(f"key{at}" for at in range(40))
     cluster.frozen = {node.id for node in cluster.nodes[3:]}
     assert ask(f"RW.AT strong WATCH {keys}").startswith(("-NOQUORUM", "-TRYAGAIN"))
-    assert ask.session.watch is None and ask("PING") == "PONG"
+    assert ask.session.client.multi.watch is None and ask("PING") == "PONG"
 
 
 def test_an_error_keeps_the_earlier_changes_and_a_limit_keeps_none(monkeypatch):
@@ -318,7 +321,7 @@ def test_no_decision_shows_as_a_key():
 
 def test_the_cluster_port_refuses_as_redis_cluster_does():
     ask = Racing(5).client()
-    ask.session.on_cluster_port = True
+    ask.session.client.profile.on_cluster_port = True
     assert {
         ask(line).split()[0]
         for line in (script("redis.call([[GET]], [[a]]) redis.call([[GET]], [[b]])"), "WATCH a b", "MSETNX a 1 b 2")

@@ -102,7 +102,7 @@ def log_in(request):
 
     def log_in(password=None):
         client = Connection(node, clients)
-        client.session.address = f"127.0.0.1:{client.session.id}"
+        client.session.client.transport.address = f"127.0.0.1:{client.session.client.id}"
         if password == "app" and clients.admits_all:
             client.run("PING")
         elif password:
@@ -153,7 +153,7 @@ def test_an_application_does_not_list_an_admin(log_in, options):
 
 
 def note_as_slow(client, *words):
-    log = client.session.clients.slow_log
+    log = client.session.client.clients.slow_log
     log.slower_than_us = 0
     log.next_turn(0)
     client.run(*words)

@@ -8,12 +8,12 @@ from tests.server.fake import Connection, FakeNode, request
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.server.connection import admission_control
-from ringwise.server.connection.admission_control import KIND_PLACES_MIN, OLDEST_EVERY, PLACES_AT_REST, PLACES_MIN
+from ringwise.server.connection.admission_control import KIND_PERMITS_MIN, OLDEST_EVERY, PERMITS_AT_REST, PERMITS_MIN
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.reply_batch import LARGE_BYTES
-from ringwise.server.connection.reply_queue import READS_MIN, WINDOW_MIN
+from ringwise.server.connection.window import READS_MIN, WINDOW_MIN
 
-HALF, THIRD = PLACES_AT_REST // 2, -(-PLACES_AT_REST // 3)
+HALF, THIRD = PERMITS_AT_REST // 2, -(-PERMITS_AT_REST // 3)
 
 
 class Crowd:
@@ -75,7 +75,7 @@ def test_other_kinds_of_commands_pass_a_crowd():
     crowd = Crowd()
     for name in ("INCR", "DECR", "DEL", "LPOP", "RPOP", "SPOP", "GETDEL"):
         crowd.send_many(name + " {}", 50)
-    assert len(crowd.node.waiting) <= PLACES_AT_REST + 7 * KIND_PLACES_MIN
+    assert len(crowd.node.waiting) <= PERMITS_AT_REST + 7 * KIND_PERMITS_MIN
     crowd.send("GET other")
     assert crowd.begun()[-1] == "other"
     assert crowd.send("PING").output == b"+PONG\r\n"
@@ -107,7 +107,7 @@ def test_requests_that_wait_for_a_lost_owner_keep_no_others_out_of_an_idle_node(
     assert crowd.begun()[-1] == "other"
 
 
-def test_open_watches_hold_no_place_on_an_idle_node():
+def test_open_watches_hold_no_permit_on_an_idle_node():
     crowd = Crowd(load=0.1)
     connections = crowd.send_many("WATCH {}", 300)
     crowd.finish()
@@ -147,11 +147,11 @@ def test_one_client_that_closes_early_does_not_change_the_order():
     assert crowd.begun() == [str(number) for number in range(100)]
 
 
-def test_blocked_commands_hold_no_place():
+def test_blocked_commands_hold_no_permit():
     crowd = Crowd()
     connections = crowd.send_many("BLPOP {} 0", 300)
     crowd.finish()
-    assert all(each.session.is_blocked for each in connections)
+    assert all(each.session.client.replies.is_blocked for each in connections)
     assert not crowd.control.holders
 
 
@@ -187,7 +187,7 @@ def test_a_node_says_that_it_sheds_load_until_the_load_has_fallen():
     crowd.finish()
     crowd.wait(admission_control.SHEDDING_SHOWN_MS)
     assert not crowd.node.conditions.all()
-    assert crowd.control.places == PLACES_AT_REST and not crowd.node._calls_later
+    assert crowd.control.permits == PERMITS_AT_REST and not crowd.node._calls_later
 
 
 def test_while_clients_leave_the_newest_go_first_and_the_oldest_keep_a_share():
@@ -201,7 +201,7 @@ def test_while_clients_leave_the_newest_go_first_and_the_oldest_keep_a_share():
     assert [each for each in numbers if each > 200] == [*range(299, 301 - 2 * OLDEST_EVERY, -1)]
 
 
-def test_a_command_keeps_its_place_when_its_client_leaves():
+def test_a_command_keeps_its_permit_when_its_client_leaves():
     crowd = Crowd()
     for each in crowd.send_many("INCR {}", 100)[:HALF]:
         each.session.closed()
@@ -224,10 +224,10 @@ def test_an_exec_does_not_wait_again_after_its_watch():
 
 @pytest.mark.parametrize(
     ("load", "took_ms", "least", "most"),
-    [(1.0, 550, PLACES_MIN, PLACES_MIN), (1.0, 150, 22, 45), (0.1, 400, 600, 2000), (1.0, 10, 400, 700)],
+    [(1.0, 550, PERMITS_MIN, PERMITS_MIN), (1.0, 150, 22, 45), (0.1, 400, 600, 2000), (1.0, 10, 400, 700)],
     ids=["slow requests on a busy node", "middling ones", "distant owners", "quick requests on a busy node"],
 )
-def test_the_places_follow_the_time_that_requests_take(load, took_ms, least, most):
+def test_the_permits_follow_the_time_that_requests_take(load, took_ms, least, most):
     crowd = Crowd(load)
     connections = crowd.send_many("SET {} v", 300)
     for _ in range(max(15, 800 // took_ms)):
@@ -236,16 +236,18 @@ def test_the_places_follow_the_time_that_requests_take(load, took_ms, least, mos
         for number, each in enumerate(connections):
             if each.take():
                 crowd.send_on(each, f"SET {number} v")
-    assert least <= crowd.control.places <= most
+    assert least <= crowd.control.permits <= most
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_no_place_is_lost_and_no_pipeline_gets_a_gap(seed):
+def test_no_permit_is_lost_and_no_pipeline_gets_a_gap(seed):
     crowd, rng, sent = Crowd(1.0), random.Random(seed), {}
     for step in range(1_500):
         name, choice = f"c{rng.randrange(step // 10 + 40)}", rng.random()
         connection = sent[name][0] if name in sent else None
-        if choice < 0.55 and (connection is None or (connection.reading and not connection.session.closing)):
+        if choice < 0.55 and (
+            connection is None or (connection.reading and not connection.session.client.transport.closing)
+        ):
             lines = [f"RPUSH {name} x"] * rng.choice((1, 1, 2)) + ["GET hot"] * rng.choice((0, 0, 1))
             connection = crowd.send_on(connection, *lines) if connection else crowd.send(*lines)
             sent[name] = connection, sent.get(name, (None, 0))[1] + len(lines)
@@ -261,7 +263,7 @@ def test_no_place_is_lost_and_no_pipeline_gets_a_gap(seed):
     for connection, count in sent.values():
         refused = [line.startswith(b"-") for line in connection.output.splitlines()]
         assert refused == sorted(refused)
-        assert len(refused) == count or connection.session.gone
+        assert len(refused) == count or connection.session.client.transport.gone
 
 
 def test_b3_connections_with_large_values_read_a_few_at_a_time():

@@ -12,7 +12,7 @@ from ringwise.server.execute.shapes import PlanFunction
 
 def blocked(cluster, node, line):
     client = cluster.client(node).start(says(line))
-    cluster.until(lambda: client.session.is_blocked)
+    cluster.until(lambda: client.session.client.replies.is_blocked)
     rest(cluster, 20)
     return client
 
@@ -109,7 +109,7 @@ def test_a_client_that_disconnects_takes_nothing(line, change, check, left, unde
         disconnect(cluster, client)
     pusher = cluster.client(cluster.nodes[1]).start(says(change))
     if under_way:
-        cluster.until(lambda: client.session.blocked.is_trying)
+        cluster.until(lambda: client.session.client.replies.blocked.is_trying)
         client.session.closed()
         cluster.busy.remove(client)
     cluster.finish([pusher])
@@ -158,7 +158,7 @@ def test_a_message_passes_a_blocked_command():
     client = Connection(cluster.nodes[0])
     client._later = cluster.due.setdefault(client.node.id, [])
     client._later.append(lambda: client.session.receive(encoded("HELLO 3; SUBSCRIBE news; BLPOP k 0")))
-    cluster.until(lambda: client.session.is_blocked)
+    cluster.until(lambda: client.session.client.replies.is_blocked)
     cluster.client()("PUBLISH news hello")
     cluster.until(lambda: client.output.endswith(b"hello\r\n"))
     cluster.client()("RPUSH k x")
@@ -169,8 +169,8 @@ def test_a_client_is_unblocked_by_its_id():
     cluster = Racing()
     other = cluster.client(cluster.nodes[0])
     first, second = (blocked(cluster, cluster.nodes[0], "BLPOP k 0") for _ in range(2))
-    first.session.id, second.session.id = 7, 8
-    other.session.clients.sessions |= {7: first.session, 8: second.session}
+    first.session.client.id, second.session.client.id = 7, 8
+    other.session.client.clients.sessions |= {7: first.session.client, 8: second.session.client}
     assert "blocked_clients:2\r" in other("INFO clients") and other("CLIENT LIST").count("flags=b") == 2
     assert other("CLIENT UNBLOCK 7") == other("CLIENT UNBLOCK 8 ERROR") == 1
     assert replies(cluster, [first, second]) == [None, "-UNBLOCKED client unblocked via CLIENT UNBLOCK"]

@@ -9,7 +9,9 @@ from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.server.connection.clients import Clients
-from ringwise.server.connection.cluster_session import CONNECTION_PAUSE_MS, SLOT_PAUSE_MS, ClusterSession
+from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.redirector import SLOT_PAUSE_MS
+from ringwise.server.connection.redirects import CONNECTION_PAUSE_MS
 from ringwise.server.connection.session import Session
 
 from .fake import FOURTH, MEMBERS, Connection, FakeNode, formed_topology, request
@@ -189,7 +191,7 @@ def test_lettuce_gets_no_unknown_address_and_no_dead_node():
 def unnamed(node, clients, kind=ClusterSession, host="10.0.0.1"):
     client = Client.__new__(Client)
     client.node, client.connection = node, Connection(node, clients, kind)
-    client.connection.session.address = f"{host}:50000"
+    client.connection.session.client.transport.address = f"{host}:50000"
     return client
 
 
@@ -221,7 +223,7 @@ def test_a_node_that_is_not_ready_lets_ruby_ask_the_next_one():
     assert unnamed(node, Clients(), Session)("SENTINEL replicas ringwise") == []
 
 
-def test_the_end_of_a_pipeline_that_has_waited_for_a_place_does_not_count_as_alone():
+def test_the_end_of_a_pipeline_that_has_waited_for_a_permit_does_not_count_as_alone():
     node, clients, key = node_of(0), Clients(), key_of(1)
     connection = Client(node, "jedis", clients=clients).connection
     node.delay = True
@@ -231,5 +233,5 @@ def test_the_end_of_a_pipeline_that_has_waited_for_a_place_does_not_count_as_alo
     node.now.now_ms += CONNECTION_PAUSE_MS
     node.release(0)
     replies = connection.settle()
-    assert connection.session in clients.admission_at(node).waiting
+    assert connection.session.client.permit in clients.admission_at(node).waiting
     assert b"MOVED" not in replies + connection.finish()

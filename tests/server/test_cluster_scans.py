@@ -14,7 +14,8 @@ from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.keyspace.named_slots import LISTED_MS, SAVE_AGAIN_MS, NamedSlots
-from ringwise.server.connection.cluster_session import CONNECTION_PAUSE_MS, ClusterSession
+from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.redirects import CONNECTION_PAUSE_MS
 from ringwise.server.connection.session import Session
 from ringwise.sim.lockstep import LockstepCluster
 from ringwise.sim.nodes import member_of
@@ -198,7 +199,7 @@ def test_slots_that_have_moved_are_listed_for_a_day_and_on_older_connections():
     assert {key for connection in older for key in site.scan(connection)} == set(KEYS)
     unredirected = [site.connection(port) for port in set(ports)]
     for connection in unredirected:
-        connection.session.clients.next_sample_ms = inf  # as with --no-redirects
+        connection.session.client.clients.next_sample_ms = inf  # as with --no-redirects
     assert {key for connection in unredirected for key in site.scan(connection)} == set(KEYS)
 
 

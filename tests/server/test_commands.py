@@ -258,7 +258,7 @@ class TestWait:
         client("RW.AT one SET weak v")
         client("SET k v")
         client.node.fail_level["r=3"] = QuorumNotReached(needed=3, acknowledged=2)
-        assert client.connection.session.write_levels[-1] == ONE
+        assert client.connection.session.client.written.levels[-1] == ONE
         assert client("WAIT 1 0") == 0
         assert len(client.node.log) == 2 + 2
 
@@ -341,7 +341,7 @@ class TestConnection:
         assert client("CONFIG GET save appendonly") == {b"save": b"", b"appendonly": b"yes"}
         assert client("CONFIG GET appendfsync") == {b"appendfsync": b"everysec"}
         assert "dot_collisions:" in client("INFO ringwise").decode()
-        client.connection.session.clients.sync = "batch"
+        client.connection.session.client.clients.sync = "batch"
         assert client("CONFIG GET appendfsync") == {b"appendfsync": b"always"}
         assert client("CONFIG GET maxmemory*") == {b"maxmemory": b"0", b"maxmemory-policy": b"noeviction"}
 
@@ -378,7 +378,7 @@ class TestTable:
                     client = Client()
                     client.node.reads.get = lambda *read, node=client.node, **_: node.get(*read[:4])
                     reply = client("", *name, *["1"] * count)
-                    if client.connection.session.is_blocked:
+                    if client.connection.session.client.replies.is_blocked:
                         client.node.pass_time(1000)
                         reply = client.parse(client.connection.settle())
                     assert reply is not False, (name, count)

@@ -76,7 +76,7 @@ def test_key_events_cost_the_clients_of_other_owners_no_outcome(kind, letters):
         cluster.ask(f"CONFIG SET notify-keyspace-events {letters}")
         for node in cluster.nodes:
             (subscriber := cluster.client(node))("PSUBSCRIBE __keyevent@*__:*")
-            subscriber.session._write = lambda _message: None
+            subscriber.session.client.transport.write = lambda _message: None
         return cluster
 
     turns = 0

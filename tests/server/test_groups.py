@@ -77,7 +77,9 @@ def stranger(cluster):
 def test_a_pipeline_keeps_its_order_in_a_group_while_another_client_reads(cluster, line):
     node = stranger(cluster)
     client = cluster.client(node)
-    slow_read = node.forwarding.order.read(cluster.line("{k}b").encode(), client.session.node.bucket, Heard(), None)
+    slow_read = node.forwarding.order.read(
+        cluster.line("{k}b").encode(), client.session.client.node.bucket, Heard(), None
+    )
     node.after(50, lambda: slow_read.found(0, b""))
     assert client(cluster.line(line)) == "1"
 
@@ -272,6 +274,9 @@ def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_grou
 @pytest.mark.parametrize(("before", "writes"), [("", 1), ("PING; ", 2)])
 def test_the_replies_to_a_whole_transaction_are_one_write_and_no_other_waits_for_it(cluster, before, writes):
     client, written = cluster.client(), []
-    client.session._write = lambda data, write=client.session._write: (written.append(data), write(data))
+    client.session.client.transport.write = lambda data, write=client.session.client.transport.write: (
+        written.append(data),
+        write(data),
+    )
     assert client(f"{before}MULTI; INCR {{k}}a; INCR {{k}}b; EXEC") == [1, 1]
     assert len(written) == writes

@@ -61,7 +61,7 @@ def test_clients_that_joined_quiet_lines_are_served_in_the_order_of_their_arriva
     for node in [*reversed(cluster.nodes), *cluster.nodes]:
         clients += cluster.start([says("BLPOP k 0")], [node])
         rest(cluster, 20)
-    assert not any(client.session.blocked.has_tried for client in clients)
+    assert not any(client.session.client.replies.blocked.has_tried for client in clients)
     cluster.client()("RPUSH k 0 1 2 3 4 5 6 7")
     assert [each.reply[1] for each in cluster.finish(clients)] == list("01234567")
 

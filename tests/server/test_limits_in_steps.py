@@ -31,7 +31,7 @@ def cluster(request):
     """A job is due, and the queue is full."""
     cluster = Grouped(request.param)
     for node in cluster.nodes:
-        for each in (node, cluster.client(node).session.node):
+        for each in (node, cluster.client(node).session.client.node):
             each.config = replace(each.config, **LIMITS)
     assert cluster.ask("ZADD {k}due 1 job; RPUSH {k}queue" + f" {JOB}" * 7) == 7
     return cluster
@@ -70,7 +70,7 @@ def test_a_refused_step_sends_no_message_and_no_event(cluster):
     cluster.run()
     subscriber, heard = cluster.client(), []
     subscriber("PSUBSCRIBE *")
-    subscriber.session._write = lambda data: heard.extend(each[2] for each in parsed(data))
+    subscriber.session.client.transport.write = lambda data: heard.extend(each[2] for each in parsed(data))
     assert cluster.ask(f"MULTI; ZREM {{k}}due job; PUBLISH news m; LPUSH {{k}}queue {JOB}; EXEC").startswith(ABORTED)
     cluster.ask("SET {k}done 1")
     cluster.until(lambda: heard)

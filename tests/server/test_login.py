@@ -79,7 +79,7 @@ def test_what_is_sent_behind_a_password_waits_until_it_is_checked(client: Connec
     assert client.send(pipeline) == b"" and not client.reading
     passwords.answer()
     assert client.settle() == b"+OK\r\n+OK\r\n$1\r\nv\r\n" and client.reading
-    other = Connection(client.node, client.session.clients)
+    other = Connection(client.node, client.session.client.clients)
     assert other.send(request("AUTH", "wrong") + request("GET", "k")) == b""
     passwords.answer()
     assert other.settle() == WRONG_REPLY + NOAUTH
@@ -92,7 +92,7 @@ def test_a_stranger_cannot_fill_the_memory(client: Connection) -> None:
 
 
 def test_the_oldest_stranger_makes_room_and_nobody_else(client: Connection) -> None:
-    clients = client.session.clients
+    clients = client.session.client.clients
     second = Connection(client.node, clients)
     client.run("AUTH", "secret")
     assert clients.make_room()

@@ -54,7 +54,7 @@ def filled(kind="tagged"):
 def begin(cluster, node, line):
     """Returns the client and its pieces, when the first one has come."""
     client, pieces = cluster.client(node), []
-    client.session._write = pieces.append
+    client.session.client.transport.write = pieces.append
     client._later.append(lambda: client.session.receive(encoded(line + "; PING")))
     cluster.until(lambda: pieces)
     return client, pieces

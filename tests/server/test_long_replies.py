@@ -42,7 +42,7 @@ def test_the_pieces_are_short_and_make_the_same_array(seed):
 
 def test_ten_replies_of_30_mb_take_the_memory_of_a_few_values(connection):
     sizes = []
-    connection.session._write = lambda data: sizes.append(len(data))
+    connection.session.client.transport.write = lambda data: sizes.append(len(data))
     tracemalloc.start()
     try:
         connection.send(encoded("MGET" + " k" * 30) * 10)
@@ -67,7 +67,7 @@ def test_a_reply_waits_for_its_client_and_keeps_its_values_and_its_place(connect
 @pytest.mark.parametrize("behind", ["", "; BLPOP empty 0"])
 def test_no_message_comes_between_the_pieces(connection, behind):
     first = amid_a_reply(connection, "MGET k k" + behind)
-    connection.session.push(b"+message\r\n")
+    connection.session.client.replies.push(b"+message\r\n")
     connection.session.resume_writing()
     assert parsed(first + connection.settle()) == [[VALUE, VALUE], "message"]
 
@@ -78,7 +78,7 @@ def test_a_skipped_reply_stays_unsent(connection):
 
 def test_the_slow_log_has_it_once(connection):
     connection.run("CONFIG", "SET", "slowlog-log-slower-than", "0")
-    connection.session.clients.slow_log.next_turn(0)
+    connection.session.client.clients.slow_log.next_turn(0)
     connection.run("MGET", "k", "k")
     assert connection.run("SLOWLOG", "GET").count(b"MGET") == 1
 

@@ -67,7 +67,7 @@ def test_random_commands_give_the_bytes_of_redis(redis):
         sock.connect(str(redis))
     for _ in range(600):
         at, command = rng.randrange(len(ours)), any_command(rng)
-        if at < 2 and ours[at].session.protocol == 2 and not ours[at].session.topics:
+        if at < 2 and ours[at].session.client.protocol == 2 and not ours[at].session.client.subscriber.topics:
             ours[at].run("HELLO", "3")
             theirs[at].sendall(request("HELLO", "3"))
             redis_output(theirs[at])
@@ -146,7 +146,7 @@ def test_a_flood_of_messages_does_not_keep_a_subscriber_from_its_commands():
     for _ in range(2_000):
         client.node.publish(b"a", b"x")
     client.session.receive(pipeline("PING", "RESET"))
-    assert not client.session.topics
+    assert not client.session.client.subscriber.topics
 
 
 def test_a_slow_subscriber_is_cut_off_and_the_others_go_on():
@@ -162,7 +162,7 @@ def test_a_slow_subscriber_is_cut_off_and_the_others_go_on():
     assert len(quick.take()) == 4 * size
     slow.session.closed()
     assert publisher.run("PUBLISH", "a", "x") == b":1\r\n"
-    assert publisher.session.clients.slow_subscribers == 1
+    assert publisher.session.client.clients.slow_subscribers == 1
 
 
 def test_subscribers_are_a_type_of_client():
@@ -186,7 +186,7 @@ def test_limits(monkeypatch):
     (client,) = connections(1)
     assert b"at most 4096 bytes" in client.run("PSUBSCRIBE", "a", "x" * 4097)
     assert b"at most 2 subscriptions" in client.run("SUBSCRIBE", "a", "b", "c")
-    assert not client.session.topics
+    assert not client.session.client.subscriber.topics
     assert client.run("PUBLISH", "a", b"x" * (client.node.config.value_bytes_max + 1)).startswith(b"-ERR")
 
 

@@ -31,7 +31,7 @@ def with_list(kind):
 def pipeline(cluster, node, line):
     """All replies."""
     client, written = cluster.client(node), []
-    client.session._write = written.append
+    client.session.client.transport.write = written.append
     client._later.append(lambda: client.session.receive(encoded(line)))
     cluster.until(lambda: len(parsed(b"".join(written))) > line.count(";"))
     return parsed(b"".join(written))

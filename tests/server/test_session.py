@@ -11,7 +11,7 @@ from tests.server.fake import Connection, FakeNode, request
 
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Overloaded, QuorumNotReached, UnknownOutcome
-from ringwise.server.connection.session import FLUSH_BYTES_HIGH, WINDOW_MAX, WINDOW_MIN
+from ringwise.server.connection.window import FLUSH_BYTES_HIGH, WINDOW_MAX, WINDOW_MIN
 from ringwise.wire.replies import bulk
 
 BIG = b"x" * 20_000
@@ -113,7 +113,7 @@ def test_b2_a_refused_update_does_not_hold_back_later_commands(monkeypatch: pyte
 def test_b2_a_command_waits_for_an_unfinished_update_of_its_key() -> None:
     node = FakeNode(delay=True)
     client = Connection(node)
-    node.put(b"k", b"old", client.session.level, client.session._batches, 0)  # type: ignore[arg-type]
+    node.put(b"k", b"old", client.session.client.level, client.session.client.replies.batches, 0)  # type: ignore[arg-type]
     node.waiting.clear()
     client.send(request("DEL", "k") + request("SET", "k", "new") + request("GET", "k"))
     assert node.log[1:] == [("delete", b"k", "quorum")]
@@ -204,9 +204,9 @@ def test_large_replies_narrow_the_window() -> None:
     client = Connection(node)
     client.run("SET", "k", BIG)
     client.send(request("GET", "nothing") * 3 * WINDOW_MAX)
-    assert client.session._window == WINDOW_MAX
+    assert client.session.client.replies.window.size == WINDOW_MAX
     client.send(request("GET", "k") * 2 * WINDOW_MAX)
-    assert client.session._window == WINDOW_MIN
+    assert client.session.client.replies.window.size == WINDOW_MIN
     assert WINDOW_MIN * len(BIG) < 4 * FLUSH_BYTES_HIGH
 
 
@@ -248,7 +248,7 @@ def test_a_connection_that_is_gone_is_answered_nothing() -> None:
     client.session.closed()
     node.release()
     assert client.settle() == b""
-    assert not client.session.busy() and client.session.clients.sessions == {}
+    assert not client.session.busy() and client.session.client.clients.sessions == {}
     client.session.receive(request("GET", "k"))
     assert len(node.log) == 1
 

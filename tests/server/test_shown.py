@@ -76,7 +76,7 @@ def test_nothing_is_kept_when_the_turn_has_ended(looked: list[bytes]) -> None:
     many[0].run("ZADD", "z", "7", "m7")
     for words in ("ZRANGE z 0 0", "ZRANK z m1", "ZADD z 1 m1 2 m2"):
         many[0].run(*words.split())
-        kept = many[0].session.clients.replies
+        kept = many[0].session.client.clients.replies
         assert (kept._record, kept._value, kept.answered, kept.question) == (None,) * 4
     many[0].session.receive(request("ZRANGE", "z", "0", "0"))
     many[0].session.closed()  # and nobody reads the reply
@@ -95,7 +95,7 @@ def test_nothing_is_kept_when_the_turn_has_ended(looked: list[bytes]) -> None:
             lambda many: Connection(many[0].node).session.receive(request("ZADD", "z", "0", "first")),
             b"*1\r\n$5\r\nfirst\r\n",
         ),
-        (lambda many: many[1].session.set_protocol(3), b"*1\r\n$1\r\na\r\n"),
+        (lambda many: many[1].session.client.set_protocol(3), b"*1\r\n$1\r\na\r\n"),
         (lambda many: setattr(many[1].node.now, "wall_ms", many[1].node.now.wall_ms + 1), b"*1\r\n$1\r\na\r\n"),
     ],
     ids=["another state", "another protocol", "another moment"],

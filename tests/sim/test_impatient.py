@@ -17,7 +17,7 @@ def a_pause_goes_unnoticed(patch):
 
 def no_client_ever_closes(patch):
     begin = Patience.__init__
-    patch.setattr(Patience, "__init__", lambda self, node, opened_ms, _: begin(self, node, opened_ms, lambda: False))
+    patch.setattr(Patience, "__init__", lambda self, node, ms, _, *rest: begin(self, node, ms, lambda: False, *rest))
 
 
 def an_owner_takes_its_sender_to_wait_for_ever(patch):

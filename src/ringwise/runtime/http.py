@@ -318,12 +318,12 @@ class HttpServer:
             memory.release()
 
     async def _answer_about_keys(self, connection: _Connection, match: Match, rights: Rights) -> Answer:
-        """Waits for a place (B7), and answers. It ends the connection instead if the request is an abandoned write (R22)."""
+        """Waits for a permit (B7), and answers. It ends the connection instead if the request is an abandoned write (R22)."""
         patience = Patience(self._node, connection.opened_ms, connection.has_closed)
-        place = _Place(self, match, patience)
+        permit = _Permit(self, match, patience)
         try:
-            if not place.enter():
-                await place.wait()
+            if not permit.enter():
+                await permit.wait()
                 self._turn.enter()
             if match.route.writes and (patience.has_left or patience.may_bring_old_requests):
                 self._clients.reset_after_pause += not patience.has_left
@@ -331,7 +331,7 @@ class HttpServer:
                 raise ConnectionResetError("the client may have given up its write")
             return await self.app.answer(match, rights, partial(patience.has_given_up, self._node.now.now_ms))
         finally:
-            place.leave()
+            permit.leave()
 
     async def _log_in(self, request: web.BaseRequest) -> Rights:
         """Checks the password; raises Refusal. A load balancer needs none on the paths that are open to it, and is nobody."""
@@ -387,8 +387,8 @@ class HttpServer:
         return b"".join(chunks)
 
 
-class _Place:
-    """One request's place among those that are under way (B7)."""
+class _Permit:
+    """Stands for one request in admission control (B7)."""
 
     __slots__ = ("_admitted", "_match", "_server", "patience")
 

@@ -84,9 +84,9 @@ TEXTS = {
     "ringwise_connections": "Open client connections, by protocol.",
     "ringwise_connections_max": "How many connections the node takes, by protocol.",
     "ringwise_admission_places": (
-        "How many connections and HTTP requests may have commands under way. One kind of command gets half of these places."
+        "How many connections and HTTP requests may have commands under way. One kind of command gets half of these permits."
     ),
-    "ringwise_admission_waiting": "Connections and HTTP requests that wait for a place, because the node has too much to do.",
+    "ringwise_admission_waiting": "Connections and HTTP requests that wait for a permit, because the node has too much to do.",
     "ringwise_admission_dropped_total": "Those that were dropped after a long wait, because their clients had left.",
     "ringwise_connections_accepted_total": "Connections of Redis clients that were accepted.",
     "ringwise_turn_duration_seconds": (
@@ -237,7 +237,7 @@ class NodeMetrics(Collector):
             "ringwise_connections_max": By(
                 ("protocol",), {"redis": clients.connections_max, "http": http.limits.connections_max}
             ),
-            "ringwise_admission_places": admission.places,
+            "ringwise_admission_places": admission.permits,
             "ringwise_admission_waiting": len(admission.waiting),
             "ringwise_admission_dropped_total": admission.dropped_total,
             "ringwise_connections_accepted_total": clients.connections_total,

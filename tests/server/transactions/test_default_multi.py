@@ -72,7 +72,7 @@ def test_a_bulk_load_runs_in_a_few_waves(pair):
 def test_queued_writes_run_after_their_client_has_gone():
     cluster = Racing(5)
     leaving = cluster.client().start(says("SET job v; RPUSH queue job"))
-    cluster.until(lambda: leaving.session._queued)
+    cluster.until(lambda: leaving.session.client.activity.last_command == b"RPUSH")
     leaving.session.closed()
     assert cluster.client()("BLPOP queue 0") == ["queue", "job"]
 

@@ -116,7 +116,7 @@ def test_what_stands_in_rw_at_is_checked_when_it_is_queued(command: list[str], r
 def test_a_batch_is_bounded_and_can_be_switched_off() -> None:
     connection = Connection(FakeNode())
     connection.run("MULTI")
-    queue = connection.session.queue
+    queue = connection.session.client.multi.queue
     assert queue is not None
     while connection.run("SET", "k", "x" * 1_000_000) == b"+QUEUED\r\n":
         pass
@@ -130,14 +130,14 @@ def test_a_batch_of_25000_commands_is_run_in_parts(monkeypatch: pytest.MonkeyPat
     """As a `pipeline()` of redis-py sends it; others are served between its parts."""
     connection = Connection(FakeNode())
     count, parts = 25_000, []
-    soon = connection.session._later
+    soon = connection.session.client.transport.later
 
     def later(call: Callable[[], None]) -> None:
         parts.append(call)
         soon(call)
 
     connection.send(request("MULTI") + request("PING") * count)
-    monkeypatch.setattr(connection.session, "_later", later)
+    monkeypatch.setattr(connection.session.client.transport, "later", later)
     assert connection.run("EXEC") == b"*25000\r\n" + b"+PONG\r\n" * count
     assert len(parts) == count // UNDER_WAY_MAX
 

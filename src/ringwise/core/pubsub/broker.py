@@ -33,7 +33,9 @@ Channel: TypeAlias = tuple[bytes, bool]  # its name, and whether it is a shard c
 
 class Subscriber(Protocol):
     protocol: int
-    on_cluster_port: bool
+
+    @property
+    def on_cluster_port(self) -> bool: ...
 
     def push(self, message: bytes) -> None:
         """Takes an encoded message. Changes no subscription before it returns."""

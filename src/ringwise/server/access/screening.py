@@ -27,28 +27,31 @@ def screen(client: Client, table: Table, line: Request) -> None:
     try:
         check(client, table, line, client.node, TOP_LEVEL)
     except Failure as failure:
-        if client.tracker is not None:
-            client.tracker.set_asked(False)
-        if client.queue is not None and line[0].lower() == b"exec":
-            client.queue = client.watch = None
+        client.set_caching(False)
+        if client.multi.queue is not None and line[0].lower() == b"exec":
+            client.multi.end()
             raise discarded(failure) from None
         raise
-    if client.tracker is not None and client.queue is None:
+    if client.tracker is not None and client.multi.queue is None:
         command, inner = table.innermost(line)
-        if command is None:
-            client.tracker.set_asked(False)
-        elif command.full_name == "multi":
+        if command is not None and command.full_name == "multi":
             client.tracker.before_multi()
-        else:
+        elif command is not None:
             client.tracker.before(client.node, command, inner)
+        if command is None or not command.full_name.startswith("client|"):
+            client.set_caching(False)
 
 
 def passes(client: Client, command: Row, line: Request) -> bool:
     """Whether `screen` would have nothing to do for this update of the selected bucket. HOT"""
     tracker, bucket = client.tracker, client.node.bucket
-    if tracker is not None and not tracker.is_passive and (tracker.is_asked or tracker.skips_own or command.is_script):
+    if (
+        tracker is not None
+        and (tracker.is_asked or tracker.skips_own or command.is_script)
+        and not tracker.is_passive_in(bucket)
+    ):
         return False
-    return not (bucket.is_full or command.is_family) and client.rights.denial(command, line, bucket.label) is None
+    return not (bucket.is_full or command.is_family) and client.login.rights.denial(command, line, bucket.label) is None
 
 
 def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -> None:
@@ -80,10 +83,10 @@ def check(client: Client, table: Table, line: Request, node: Node, context: str)
     command, line = table.innermost(line)
     if command is None or not command.accepts(len(line)):  # which will be its error
         return
-    rights = client.rights
+    rights = client.login.rights
     if (denial := rights.denial(command, line, node.bucket.label)) is not None:
         if context == TOP_LEVEL:
-            client.last_command = line[0]  # the session notes it only later
+            client.activity.note_command(line[0])  # The pipeline notes it only later.
         client.clients.denials.add(
             denial.reason, context, denial.subject, rights.name, client.describe(), client.now.wall_ms
         )

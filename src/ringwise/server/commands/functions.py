@@ -76,7 +76,7 @@ def delete(call: Call, _name: bytes, library: bytes) -> Value:
 def _asks_every_primary(call: Call) -> bool:
     """Whether the client may be in cluster mode. All but the first node that it asks then find the change made."""
     client, node = call.client, call.node
-    if client.on_cluster_port:
+    if client.profile.on_cluster_port:
         return True
     if node.id not in node.topology.members:
         return False

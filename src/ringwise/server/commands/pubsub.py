@@ -22,11 +22,11 @@ def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
     client, command = call.client, call.arguments[0].lower()
     names = [_checked_name(call.node.config, name, kind) for name in call.arguments[1:]]
     _check_member(call)
-    if sum(map(len, client.topics.values())) + len(names) > SUBSCRIPTIONS_MAX:
+    if sum(map(len, client.subscriber.topics.values())) + len(names) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
     replies = []
     for name in names:
-        client.subscribe(kind, name)
+        client.subscriber.subscribe(kind, name)
         replies.append(_confirmation(client, command, kind, name))
     _confirm(call, replies)
 
@@ -35,20 +35,20 @@ def unsubscribe(call: Call, kind: bytes = CHANNEL) -> None:
     """Of the names, or of all of this kind."""
     client, command = call.client, call.arguments[0].lower()
     replies = []
-    for name in call.arguments[1:] or list(client.topics.get(kind, ())):
-        client.unsubscribe(kind, name)
+    for name in call.arguments[1:] or list(client.subscriber.topics.get(kind, ())):
+        client.subscriber.unsubscribe(kind, name)
         replies.append(_confirmation(client, command, kind, name))
     _confirm(call, replies or [_confirmation(client, command, kind, None)])
 
 
 def _confirmation(client: Client, command: bytes, kind: bytes, name: bytes | None) -> bytes:
     kinds = (SHARD_CHANNEL,) if kind == SHARD_CHANNEL else (CHANNEL, PATTERN)
-    count = sum(map(client.subscriptions_of, kinds))
+    count = sum(map(client.subscriber.count, kinds))
     return push([bulk(command), client.null if name is None else bulk(name), integer(count)], client.protocol)
 
 
 def _confirm(call: Call, replies: list[bytes]) -> None:
-    call.node.pubsub.confirm(call.client.guarded(lambda _: call.reply(b"".join(replies))))
+    call.node.pubsub.confirm(call.client.transport.guarded(lambda _: call.reply(b"".join(replies))))
 
 
 def publish(call: Call) -> None:
@@ -59,7 +59,7 @@ def publish(call: Call) -> None:
     reply = integer(broker.publish(channel, message, sharded))
     if broker.is_congested:
         call.hold_back_others()
-        broker.after_congestion(call.client.guarded(lambda _: call.reply(reply)))
+        broker.after_congestion(call.client.transport.guarded(lambda _: call.reply(reply)))
     else:
         call.reply(reply)
 
@@ -99,7 +99,7 @@ def numsub(call: Call, kind: bytes = CHANNEL) -> None:
     counts = call.node.pubsub.subscriptions.counts
     reply: list[Value] = []
     for name in call.arguments[2:]:
-        reply += (name, _count(call, counts.get(kind + name, {})) if call.client.rights.hears(name) else 0)
+        reply += (name, _count(call, counts.get(kind + name, {})) if call.client.login.rights.hears(name) else 0)
     call.answer(reply)
 
 
@@ -112,10 +112,10 @@ def count_in_use(call: Call, kind: bytes) -> int:
 
 
 def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:
-    topics, hears = call.node.pubsub.subscriptions.of_kind(kind), call.client.rights.hears
+    topics, hears = call.node.pubsub.subscriptions.of_kind(kind), call.client.login.rights.hears
     return (name for name, counts in topics if _count(call, counts) and hears(name))
 
 
 def _count(call: Call, counts: Mapping[NodeId, int]) -> int:
     """On the cluster port only those of this node, as in Redis Cluster: its clients add up the replies."""
-    return counts.get(call.node.id, 0) if call.client.on_cluster_port else call.node.pubsub.total(counts)
+    return counts.get(call.node.id, 0) if call.client.profile.on_cluster_port else call.node.pubsub.total(counts)

@@ -152,7 +152,7 @@ def script_load(call: Call, _name: bytes, text: bytes) -> Value:
     call.hold_back_others()
     wait(partial(call.node.scripts.load, text))
     # The reply waits for a later turn, so that a pipeline of scripts that are slow to compile holds up no other client.
-    call.client.wait_for_next_turn()
+    call.client.transport.wait_for_next_turn()
     return digest_of(text)
 
 

@@ -1,12 +1,12 @@
 """Admission control (B7): work waits before it begins, where waiting costs nothing, and what has begun is finished.
 
-Conflicts and retries grow with the work that is under way. So a connection, or an HTTP request, needs one of the node's *places*
+Conflicts and retries grow with the work that is under way. So a connection, or an HTTP request, needs one of the node's *permits*
 while its commands run. It waits for one at its own node, and holds no lock or fiber meanwhile. Frames of peers never wait here.
 
-    under way + those of its kind + those on its key < places  ─▶ it begins
+    under way + those of its kind + those on its key < permits  ─▶ it begins
     otherwise                                                  ─▶ it waits ─▶ its client has left long ago ─▶ it is dropped
 
-So one kind of command takes at most half of the places, and one key a third. The number of places follows the time that
+So one kind of command takes at most half of the permits, and one key a third. The number of permits follows the time that
 requests take, as a congestion window does.
 
 It also watches whether the clients of these requests wait for their replies (patience.py).
@@ -17,18 +17,20 @@ Invariant: only a request whose client has closed its connection is dropped.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Sequence
 from itertools import islice, takewhile
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ringwise.server.connection.patience import WAITING_MS, Patience
 from ringwise.server.node_interface import Node
+from ringwise.wire.resp import Request
 
 Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PLACES_MIN, PLACES_AT_REST = 10, 48
-KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all places.
-# Requests may take so many request timeouts before places are taken away. On a busy node, that holds for the fewest places, and
+PERMITS_MIN, PERMITS_AT_REST = 10, 48
+KIND_PERMITS_MIN = 4  # A kind of command gets so many even if others hold all permits.
+# Requests may take so many request timeouts before permits are taken away. On a busy node, that holds for the fewest permits, and
 # twice as many get half of the time. On an idle one, requests wait for a distant owner or a disk, so that more do no harm.
 TIMELY_TIMEOUTS = 0.5
 ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest data centre, too.
@@ -36,20 +38,24 @@ ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest d
 BUSY_LOAD = 0.25
 ADJUST_MS = 50
 GROWTH_MAX, SHRINKAGE = 1.25, 0.8  # These are the factors of one adjustment.
-PROBE_PLACES = 8  # An idle node adds so many if nothing ends, because the waiting requests may not need what is stuck.
+PROBE_PERMITS = 8  # An idle node adds so many if nothing ends, because the waiting requests may not need what is stuck.
 LOAN_TIMEOUTS = 0.25
 # When a request whose client has left has waited for the first number of request timeouts, the newest go first. After the second,
 # it is dropped. That is longer than the wait for a lost owner, so only an overloaded node drops the writes of a client that
 # closes at once.
 NEWEST_FIRST_TIMEOUTS, DROP_TIMEOUTS = 0.5, 1.5
 DROPS_MAX = 256  # One adjustment drops at most so many, which takes a few milliseconds.
-OLDEST_EVERY = 32  # While the newest requests come first, one place in so many goes to the oldest.
+OLDEST_EVERY = 32  # While the newest requests come first, one permit in so many goes to the oldest.
 SHEDDING_SHOWN_MS = 30_000  # The condition outlasts the last drop, so that a scrape or an operator sees it.
 
 
 class Work(Protocol):
     @property
     def began_ms(self) -> float: ...
+
+    @property
+    def requests(self) -> Sequence[Request] | None:
+        """Returns the commands of a connection, or None if it has begun none with this permit."""
 
 
 class Applicant(Protocol):
@@ -60,14 +66,15 @@ class Applicant(Protocol):
         """Describes what it runs, or is about to run."""
 
     def admit(self) -> None:
-        """Gives it the place for which it has waited. Its work has to begin in a later turn."""
+        """Gives it the permit for which it has waited. Its work has to begin in a later turn."""
 
     def drop(self) -> None:
-        """Ends its wait without a place, because its client has left."""
+        """Ends its wait without a permit, because its client has left."""
 
 
 class _Admitted(NamedTuple):
     began_ms: float
+    requests: None = None
 
 
 class _Waiting(NamedTuple):
@@ -76,17 +83,43 @@ class _Waiting(NamedTuple):
 
 
 class AdmissionControl:
-    """Has the places of one node.
+    """Has the permits of one node.
 
-    While fewer than `uncounted_max` are taken, any request would pass. It may then put itself into `holders`, and take itself
-    out again unless the node `is_counting` by then.
+    While fewer than `uncounted_max` are taken, any request would pass. It may then `begin` without `enter`, and call
+    `leave_uncounted` unless the node `is_counting` by then.
     """
+
+    __slots__ = (
+        "_abandoned",
+        "_adjusts",
+        "_admitted_total",
+        "_labels",
+        "_late_ends",
+        "_lent_until_ms",
+        "_newest_first_until_ms",
+        "_node",
+        "_now",
+        "_of_kind",
+        "_on_key",
+        "_queues",
+        "_shedding_until_ms",
+        "_timely_ends",
+        "_timely_ms",
+        "_timeout_ms",
+        "_watched_until_ms",
+        "dropped_total",
+        "holders",
+        "is_counting",
+        "permits",
+        "uncounted_max",
+        "waiting",
+    )
 
     def __init__(self, node: Node) -> None:
         self._node, self._now, self._timeout_ms = node, node.now, node.config.request_timeout_ms
-        self.places = PLACES_AT_REST
+        self.permits = PERMITS_AT_REST
         self.holders: dict[Applicant, Work] = {}
-        self.is_counting, self.uncounted_max = False, self.places // 3
+        self.is_counting, self.uncounted_max = False, self.permits // 3
         self._labels: dict[Applicant, Label] = {}  # While it counts, each holder has its kind and key here.
         self._of_kind: dict[str, int] = {}
         self._on_key: dict[bytes, int] = {}
@@ -103,7 +136,7 @@ class AdmissionControl:
         node.peers.timers.add(self._watch_clients)
 
     def enter(self, applicant: Applicant) -> bool:
-        """Returns whether it has got a place. If not, it waits for `admit` or `drop`."""
+        """Returns whether it has got a permit. If not, it waits for `admit` or `drop`."""
         if len(self.holders) < self.uncounted_max:
             self.holders[applicant] = _Admitted(self._now.now_ms)
             return True
@@ -111,7 +144,7 @@ class AdmissionControl:
             self._begin_counting()
         kind, key = label = applicant.label()
         if self._has_room(kind, key):
-            self._give_place(applicant, label)
+            self._give_permit(applicant, label)
             return True
         self.waiting[applicant] = _Waiting(label, self._now.now_ms)
         keys = self._queues.setdefault(kind, OrderedDict())
@@ -120,8 +153,21 @@ class AdmissionControl:
             keys.move_to_end(key)
         return False
 
+    def begin(self, applicant: Applicant, work: Work) -> None:
+        """Notes the work of an applicant that has a permit, or gives it one while they are not counted."""
+        # hot path
+        self.holders[applicant] = work
+
+    def leave_uncounted(self, applicant: Applicant) -> None:
+        """Takes its permit back, if it has one, while they are not counted."""
+        # hot path
+        try:  # noqa: SIM105 - faster than `pop` or `suppress`
+            del self.holders[applicant]
+        except KeyError:
+            pass
+
     def leave(self, applicant: Applicant) -> None:
-        """Takes its place back, if it has one."""
+        """Takes its permit back, if it has one."""
         was_lent = self._lent_until_ms.pop(applicant, None) is not None
         if (work := self.holders.pop(applicant, None)) is not None and self.is_counting:
             kind, key = self._labels.pop(applicant)
@@ -134,13 +180,13 @@ class AdmissionControl:
             self._admit_waiting()
 
     def lend(self, applicant: Applicant) -> None:
-        """Lets a holder keep its place for a while, although it may never `leave`."""
+        """Lets a holder keep its permit for a while, although it may never `leave`."""
         if applicant in self.holders:
             self._lent_until_ms.setdefault(applicant, self._now.now_ms + LOAN_TIMEOUTS * self._timeout_ms)
             self._adjust_later()
 
     def end_loan(self, applicant: Applicant) -> bool:
-        """Returns whether a place was lent to it. It keeps that one until it leaves."""
+        """Returns whether a permit was lent to it. It keeps that one until it leaves."""
         return self._lent_until_ms.pop(applicant, None) is not None
 
     @property
@@ -173,7 +219,7 @@ class AdmissionControl:
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
         """Without a key, it returns whether there is room for any."""
         of_kind, on_key = self._of_kind.get(kind, 0), 0 if key is None else self._on_key.get(key, 0)
-        return of_kind < KIND_PLACES_MIN or len(self.holders) + of_kind + on_key < self.places
+        return of_kind < KIND_PERMITS_MIN or len(self.holders) + of_kind + on_key < self.permits
 
     def _begin_counting(self) -> None:
         self.is_counting, self.uncounted_max = True, 0
@@ -186,16 +232,16 @@ class AdmissionControl:
         self._of_kind[kind] = self._of_kind.get(kind, 0) + 1
         self._on_key[key] = self._on_key.get(key, 0) + 1
 
-    def _give_place(self, applicant: Applicant, label: Label) -> None:
+    def _give_permit(self, applicant: Applicant, label: Label) -> None:
         self.holders[applicant] = _Admitted(self._now.now_ms)
         self._count(applicant, label)
 
     def _admit_waiting(self) -> None:
-        """The kind with the fewest places chooses first."""
+        """The kind with the fewest permits chooses first."""
         for kind in sorted(self._queues, key=lambda each: self._of_kind.get(each, 0)):
             while (applicant := self._next_of(kind)) is not None:
                 self._admitted_total += 1
-                self._give_place(applicant, self._dequeue(applicant))
+                self._give_permit(applicant, self._dequeue(applicant))
                 applicant.admit()
 
     def _next_of(self, kind: str) -> Applicant | None:
@@ -257,37 +303,37 @@ class AdmissionControl:
             self.leave(holder)
         self._resize()
         self._admit_waiting()
-        if not self.waiting and 3 * len(self.holders) < self.places:
+        if not self.waiting and 3 * len(self.holders) < self.permits:
             self.is_counting, self._labels, self._of_kind, self._on_key = False, {}, {}, {}
-        self.uncounted_max = 0 if self.is_counting else self.places // 3
+        self.uncounted_max = 0 if self.is_counting else self.permits // 3
         if self._shedding_until_ms and self._shedding_until_ms <= now_ms:
             self._shedding_until_ms = 0.0
             self._node.conditions.clear("shedding_load")
-        if self.is_counting or self.places != PLACES_AT_REST or self._lent_until_ms or self._shedding_until_ms:
+        if self.is_counting or self.permits != PERMITS_AT_REST or self._lent_until_ms or self._shedding_until_ms:
             self._adjust_later()
 
     def _resize(self) -> None:
-        """Takes places away while most holders are late, and adds some while they are short and holders end in time.
+        """Takes permits away while most holders are late, and adds some while they are short and holders end in time.
 
         Holders that never end take nothing away, because they wait for something that others may not need.
         """
         is_busy, taken = self.is_busy, len(self.holders)
         round_trips_ms = (self._node.peers.round_trips_ms.get(each, 0.0) for each in self._node.topology.distant)
-        self._timely_ms = TIMELY_TIMEOUTS * self._timeout_ms * (PLACES_MIN / self.places if is_busy else 1)
+        self._timely_ms = TIMELY_TIMEOUTS * self._timeout_ms * (PERMITS_MIN / self.permits if is_busy else 1)
         self._timely_ms += ROUND_TRIPS * max(round_trips_ms, default=0.0)
         late = sum(self._now.now_ms - work.began_ms > self._timely_ms for work in self.holders.values())
         is_late = 2 * late + self._late_ends >= taken
         if is_late and self._late_ends:
-            self.places = max(PLACES_MIN, int(SHRINKAGE * self.places))
+            self.permits = max(PERMITS_MIN, int(SHRINKAGE * self.permits))
         elif self.waiting and not (is_busy or self._timely_ends or self._late_ends):
-            self.places += PROBE_PLACES
+            self.permits += PROBE_PERMITS
         elif self.is_counting:
             growth = 0 if is_late and is_busy else self._timely_ends
-            self.places = min(self.places + growth, int(GROWTH_MAX * self.places))
-        elif self.places < PLACES_AT_REST:
-            self.places += 1
-        elif 6 * taken < self.places:
-            self.places = max(PLACES_AT_REST, self.places - 1 - self.places // 16)
+            self.permits = min(self.permits + growth, int(GROWTH_MAX * self.permits))
+        elif self.permits < PERMITS_AT_REST:
+            self.permits += 1
+        elif 6 * taken < self.permits:
+            self.permits = max(PERMITS_AT_REST, self.permits - 1 - self.permits // 16)
         self._timely_ends = self._late_ends = 0
 
 

@@ -1,4 +1,4 @@
-"""The commands that a client has sent since MULTI."""
+"""The transaction that a client prepares: its keys since WATCH, and its commands since MULTI."""
 
 from __future__ import annotations
 
@@ -31,11 +31,37 @@ class CommandQueue:
         self.failed = False
         self._bytes = 0
 
+    def select(self, node: Node) -> None:
+        self.node = node
+
+    def note_refusal(self) -> None:
+        self.failed = True
+
     def add(self, arguments: Request) -> None:
-        """Raises CommandError if there is no room."""
+        """Queues a command for EXEC. Raises CommandError if the queue would exceed BYTES_MAX."""
         self._bytes += sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
         if self._bytes > BYTES_MAX:
             raise CommandError(
                 f"ERR the commands since MULTI take more than {BYTES_MAX} bytes; send several batches, or pipeline without MULTI"
             )
         self.commands.append(arguments)
+
+
+class Multi:
+    """Has the queue and the watched keys of one connection, while it has any."""
+
+    __slots__ = ("queue", "watch")
+
+    def __init__(self) -> None:
+        self.queue: CommandQueue | None = None
+        self.watch: Watch | None = None
+
+    def begin(self, node: Node) -> None:
+        self.queue = CommandQueue(node)
+
+    def set_watch(self, watch: Watch | None) -> None:
+        self.watch = watch
+
+    def end(self) -> None:
+        """Forgets the queue and the watched keys."""
+        self.queue = self.watch = None

@@ -33,6 +33,9 @@ class QueuedWrite(Struct, eq=False):
     def note_due(self) -> None:
         self.is_due = True
 
+    def run_alone(self) -> None:
+        self.may_share = False
+
 
 def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
     """Returns none for a command that may hold back all others, as a transaction or a blocking pop does."""
@@ -86,8 +89,8 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         client.order.updating.discard(writes[0].keys[0])
         if replies is None:
             for write in writes:
-                write.may_share = False
-            client.in_next_turn(partial(self.go_on, client, table))
+                write.run_alone()
+            client.transport.in_next_turn(partial(self.go_on, client, table))
         for write, reply in zip(writes, replies or (), strict=False):
             self._remove(write)
             write.batch.fill(write.index, reply)

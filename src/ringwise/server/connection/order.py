@@ -34,7 +34,9 @@ class Row(Protocol):
 
 
 class Order:
-    """The plain GET and SET of a session use `reading` directly."""
+    """The plain GET and SET of a pipeline use `reading` directly."""
+
+    __slots__ = ("reading", "updating")
 
     def __init__(self) -> None:
         self.reading: dict[bytes, Batch] = {}  # by key: the last batch that reads it

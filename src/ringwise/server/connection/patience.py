@@ -20,17 +20,26 @@ UNHEALTHY_TIMEOUTS = 0.5  # No write waits for so many request timeouts in a hea
 
 
 class Patience:
-    """Follows one connection, or one HTTP request. The connection has existed since `opened_ms` at the earliest."""
+    """Follows one connection, or one HTTP request. The connection has existed since `opened_ms` at the earliest.
 
-    __slots__ = ("_has_closed", "_limit_ms", "_node", "_now", "_opened_ms", "answered_ms", "has_left", "is_waiting")
+    `answered_ms` returns the time at which one of its commands has last ended.
+    """
 
-    def __init__(self, node: Node, opened_ms: float, has_closed: Callable[[], bool]) -> None:
+    __slots__ = ("_answered_ms", "_has_closed", "_limit_ms", "_node", "_now", "_opened_ms", "has_left", "is_waiting")
+
+    def __init__(
+        self,
+        node: Node,
+        opened_ms: float,
+        has_closed: Callable[[], bool],
+        answered_ms: Callable[[], float] = lambda: -inf,
+    ) -> None:
         self._node = node
         self._now = node.now
         self._opened_ms = opened_ms
         self._has_closed = has_closed
         self._limit_ms = UNHEALTHY_TIMEOUTS * node.config.request_timeout_ms
-        self.answered_ms = -inf  # One of its commands has last ended at this time.
+        self._answered_ms = answered_ms
         self.is_waiting = False  # The client was seen to wait for its next reply.
         self.has_left = False  # The client has given up, so none of its writes may begin any more.
 
@@ -42,7 +51,7 @@ class Patience:
 
     def watch(self, began_ms: float) -> None:
         """Checks whether the client waits for the commands that have begun at this time."""
-        if not self.is_waiting and self._now.now_ms - max(began_ms, self.answered_ms) >= WAITING_MS:
+        if not self.is_waiting and self._now.now_ms - max(began_ms, self._answered_ms()) >= WAITING_MS:
             self.is_waiting = not self._has_closed()
 
     def end_wait(self) -> None:
@@ -60,6 +69,6 @@ class Patience:
     def _has_waited_long(self, began_ms: float) -> bool:
         """Leaves out the time behind the client's own commands, behind long steps, and in which this node was slow."""
         now = self._now
-        since_ms = self._node.long_steps.any_since_ms(max(began_ms, self.answered_ms))
+        since_ms = self._node.long_steps.any_since_ms(max(began_ms, self._answered_ms()))
         is_long = now.now_ms - since_ms > self._limit_ms * now.slowness
         return is_long and not now.was_paused_since(since_ms, self._limit_ms)

@@ -1,58 +1,220 @@
-"""Starts the commands of a connection in their order (B1, B2). session.py reads them, and runs a plain GET or SET itself.
+"""Starts the commands of a connection in their order (B1, B2).
 
-a command ─┬─ it overtakes nothing ───────────────────────────────▶ it runs
-           ├─ it and the next ones update one key ────────────────▶ they share a step (execute/shared_step.py)
-           ├─ a write that waits for its wave (waves.py) ─────────▶ the queue of its key (key_queues.py); others pass it
-           └─ it follows an unanswered read or update (order.py) ─▶ the backlog, with all that comes after it
+    a command ─┬─ a plain GET or SET ─────────────────────────────────▶ it goes straight to the node
+               ├─ it overtakes nothing ───────────────────────────────▶ the command table runs it
+               ├─ it and the next ones update one key ────────────────▶ they share a step (execute/shared_step.py)
+               ├─ a write that waits for its wave (waves.py) ─────────▶ the queue of its key (key_queues.py); others pass it
+               └─ it follows an unanswered read or update (order.py) ─▶ the backlog, with all that comes after it
+
+The hot path is `GET`, and `SET` with at most an expiry. It creates no object for an operation: the batch is the sink, and the
+index is its slot.
+
+The connection ends at the first write that its client may have given up (R22, patience.py).
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections.abc import Container
 from functools import partial
 
 from ringwise.core.cluster.ring import HASHTAG, tag_of
+from ringwise.server.connection.admission_control import AdmissionControl
+from ringwise.server.connection.backlog import Backlog
+from ringwise.server.connection.clients import Client
+from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.key_queues import KeyQueues, QueuedWrite, keys_to_queue
 from ringwise.server.connection.order import ALL_KEYS
-from ringwise.server.connection.reply_batch import ReplyBatch, Unheard
-from ringwise.server.connection.reply_queue import WINDOW_MIN, ReplyQueue
+from ringwise.server.connection.profile import ARGUMENT_SHOWN
+from ringwise.server.connection.reply_batch import ReplyBatch, lone_slot
+from ringwise.server.connection.reply_queue import Muted
 from ringwise.server.connection.waves import HANDS_OVER, Waves
+from ringwise.server.errors import printable
+from ringwise.server.execute.call import Command, CommandTable
+from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.shared_step import SharedStep, shared_step
+from ringwise.server.transactions.multi import queue_up
+from ringwise.wire.replies import error
 from ringwise.wire.resp import Request
 
 CLOSED_WAIT_MS = 600_000  # A closed connection gives up after this time, since a crashed command never ends.
-CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave may begin.
+CLOSED_CHECK_MS = 5  # So often a closed connection checks whether its next wave may begin.
+NOAUTH = "NOAUTH Authentication required."
+# In RESP2, a subscriber could not tell the replies of other commands from messages.
+_WHILE_LISTENING = frozenset(
+    ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
+)
+_ANSWERED_ALWAYS = frozenset(name.encode() for name in _WHILE_LISTENING - {"ping", "quit"})
+_GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
+_OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
+_COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
+_SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # The index is the number of words.
 
 
-class Pipeline(ReplyQueue):
-    """A client with the commands that it has sent, and that have not begun."""
+def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
+    """Returns the name, key, value and expiry of `SET key value EX time` and its kin. The expiry is -1 for anything else."""
+    # hot path
+    if len(arguments) == 5:
+        name, key, value, option, time = arguments
+        unit_ms = _OPTION_UNITS_MS.get(option)
+    else:
+        name, key, time, value = arguments
+        unit_ms = _COMMAND_UNITS_MS.get(name)
+    if unit_ms and time.isdigit() and len(time) < 13 and time >= b"1":  # It is not zero, and has none in front.
+        return name, key, value, wall_ms + int(time) * unit_ms
+    return name, key, value, -1
 
-    __slots__ = ("_admission", "_backlog", "_holders", "_lacks_reads", "_queued", "_unshared", "_updating", "_waves")
 
-    def _begin_pipeline(self) -> None:
-        self._admission = self.clients.admission_at(self.node)
-        self._updating, self._holders = self.order.updating, self._admission.holders
-        self._waves, self._queued = Waves(self._table.role_in), KeyQueues()
-        self._backlog: deque[Request] = deque()
+def _not_while_listening(command: Command, arguments: Request) -> bytes:
+    name = (
+        f"{command.name}|{printable(arguments[1].lower())}" if command.subcommands and arguments[1:] else command.name
+    )
+    allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
+    return error(f"ERR Can't execute '{name}': only {allowed} are allowed in this context")
+
+
+class Pipeline:
+    """Starts the commands of one client. Those that have to wait go back to the backlog."""
+
+    __slots__ = (
+        "_admission",
+        "_backlog",
+        "_client",
+        "_patience",
+        "_reading",
+        "_replies",
+        "_table",
+        "_unshared",
+        "_updating",
+        "_value_max",
+        "_waves",
+        "_window",
+        "_written",
+        "queued",
+    )
+
+    def __init__(self, client: Client, table: CommandTable, backlog: Backlog, admission: AdmissionControl) -> None:
+        self._client = client
+        self._table = table
+        self._backlog = backlog
+        self._admission = admission
+        self._replies = client.replies
+        self._window = client.replies.window
+        self._patience = client.permit.patience
+        self._reading = client.order.reading
+        self._updating = client.order.updating
+        self._written = client.written.keys
+        self._value_max = client.node.config.value_bytes_max
+        self._waves = Waves(table.role_in)
+        self.queued = KeyQueues()
         self._unshared = 0  # So many commands run one by one, because their shared step was refused.
-        self._lacks_reads = False  # A read waits for earlier ones.
-        self._resumes = False  # A coming turn will go on with the backlog.
-        # A round lasts until a command is answered that has left the backlog in it.
-        self._round_began_ms, self._round_commands = 0.0, 0
 
-    def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
-        line, table = requests[index], self._table
-        follows = index or self._batches[0] is not batch
+    @property
+    def is_busy(self) -> bool:
+        """Returns whether anything is still unanswered, and does not wait for another client."""
+        blocked = self._replies.blocked
+        return bool(self._replies.batches or self._backlog) and (blocked is None or blocked.is_trying)
+
+    def new_batch(self) -> ReplyBatch:
+        """Queues a batch with one slot, for a command that the slow log and the statistics of errors must not name."""
+        batch = lone_slot(self._client, self._client.now.now_ms)
+        self._replies.add(batch, 1)
+        return batch
+
+    # The path of a batch.
+
+    def run(self, requests: list[Request]) -> None:
+        """Hands commands to the node, in order, until one has to wait. The rest goes to the backlog."""
+        # hot path
+        client = self._client
+        now = client.now
+        now_ms = now.now_ms
+        if self._patience.has_left or now_ms < now.old_input_until_ms:
+            requests = self._before_abandoned_write(requests)
+            if not requests:
+                return
+        replies = self._replies
+        if replies.muted:
+            count = 1
+            slots = self._mute_first(requests)
+        else:
+            count = len(requests)
+            slots = [None] if count == 1 else [None] * count  # The first form is much cheaper.
+        batch = ReplyBatch(client, requests, now_ms, slots)
+        replies.add(batch, count)
+        self._admission.begin(client.permit, batch)
+        if client.multi.queue is not None:
+            self._run_queued(client.multi.queue, requests, batch)
+            return
+        if client.subscriber.is_listening:
+            self._run_listening(requests, batch)
+            return
+        paths = client.paths
+        reading = self._reading
+        index = 0
+        for arguments in requests:
+            count = len(arguments)
+            if count == 2:
+                name, key = arguments
+                if name in _GET and (not reading or len(reading) < self._window.reads_max or self._may_read()):
+                    if key and len(key) <= paths.get_key_max:
+                        reading[key] = batch
+                        get = client.node.get  # Python calls a function in an attribute faster in two steps.
+                        get(key, client.level, batch, index)
+                        index += 1
+                        continue
+                    if 0 < len(key) <= paths.grouped_key_max and reads_here(client.node, client.level):
+                        reading[key] = batch
+                        read_as_step(client.node, key, client.level, batch, index)
+                        index += 1
+                        continue
+            elif count < 6 and arguments[0] in _SETS[count]:
+                if count == 3:
+                    name, key, value = arguments
+                    expiry_ms = 0
+                else:
+                    name, key, value, expiry_ms = _expiring_set(arguments, now.wall_ms)
+                if (
+                    expiry_ms >= 0
+                    and key
+                    and len(key) <= paths.set_key_max
+                    and len(value) <= self._value_max
+                    and not (reading and key in reading)
+                ):
+                    self._written.append(key)
+                    client.clients.plain_sets += 1
+                    put = client.node.put
+                    put(key, value, client.level, batch, index, expiry_ms)
+                    index += 1
+                    continue
+            name = arguments[0]
+            key = arguments[1][:ARGUMENT_SHOWN] if count > 1 else b""
+            if not self._run_by_table(requests, batch, index):
+                index = len(batch.replies)
+                break
+            index += 1
+            if client.multi.queue is not None:
+                self._run_queued(client.multi.queue, requests, batch, index)
+                return
+        client.clients.commands_total += index
+        client.node.bucket.requests += index
+        client.activity.note(name, key)
+
+    def _run_by_table(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Runs a command by the table, unless it has to wait. Returns whether the next one may run."""
+        # hot path
+        client, table = self._client, self._table
+        line = requests[index]
+        follows = index or self._replies.batches[0] is not batch
         if (follows or line[0] not in table.writes) and not self._admits(requests, batch, index):
-            return self._put_back(requests, batch, index)
+            self._put_back(requests, batch, index)
+            return False
         has_next = index + 1 < len(requests)
         if self._unshared:
             self._unshared -= 1
         elif (
             has_next
-            and not (self._updating or self._queued)
-            and (step := shared_step(self, table, requests, index))
+            and not (self._updating or self.queued)
+            and (step := shared_step(client, table, requests, index))
             and (not step.crosses or self._is_answered_before(requests, batch, index))
             and not (follows and self._must_wait(step.role, batch, index))
         ):
@@ -61,122 +223,217 @@ class Pipeline(ReplyQueue):
             step.begin(batch.began_ms, partial(self._end_shared, step, batch.began_ms))
             return False
         if follows and self._must_wait(table.role_in(line), batch, index):
-            if keys := keys_to_queue(self, table, line):
+            if keys := keys_to_queue(client, table, line):
                 self._queue_write(QueuedWrite(line, keys, batch, index))
-            return self._put_back(requests, batch, index + bool(keys))
-        table.run(self, line, self.level, batch, index, self.order)
-        if has_next and (
-            self._updating
-            or self.closing
-            or self.unanswered
-            or not self.authenticated
-            or (self.topics and (self.is_listening or self._batches[-1] is not batch))  # it has got its own message
-        ):
-            return self._put_back(requests, batch, index + 1)
+            self._put_back(requests, batch, index + bool(keys))
+            return False
+        table.run(client, line, client.level, batch, index, client.order)
+        if has_next and (self._updating or self._changes_next(batch)):
+            self._put_back(requests, batch, index + 1)
+            return False
         return True
 
+    def _changes_next(self, batch: ReplyBatch) -> bool:
+        """Returns whether the last command has changed how the next ones run, so that they need a batch of their own."""
+        client, subscriber = self._client, self._client.subscriber
+        if client.transport.closing or self._replies.muted or not client.login.authenticated:
+            return True
+        # If another batch follows, the subscriber has got its own message.
+        return bool(subscriber.topics) and (subscriber.is_listening or self._replies.batches[-1] is not batch)
+
+    def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        command, line = self._table.innermost(requests[index])
+        if command is None:
+            return True
+        if command.only_reads and not self._may_read():
+            return False
+        is_first = command.barrier and self._is_answered_before(requests, batch, index)
+        return self._client.order.admits(command, line, batch, is_first)
+
+    def _may_read(self) -> bool:
+        return self._window.may_read(len(self._reading), len(self._admission.holders))
+
+    def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Returns whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
+        if index:
+            before, _ = self._table.innermost(requests[index - 1])
+            return batch.replies[index - 1] is not None and before is not None and before.barrier
+        return self._replies.is_answered_besides(batch)
+
+    def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> None:
+        """Lets the requests from `index` on wait in the backlog."""
+        self._backlog.put_back(requests[index:])
+        self._replies.cut(batch, index)
+
+    # The modes of a connection.
+
+    def _mute_first(self, requests: list[Request]) -> list[bytes | None]:
+        """Keeps only the first request, for CLIENT REPLY, and returns its slot. A subscription is always confirmed."""
+        self._backlog.put_back(requests[1:])
+        del requests[1:]
+        self._replies.mute(self._replies.muted - 1)
+        words = [word.lower() for word in requests[0][:3]]
+        is_answered = words[0] in _ANSWERED_ALWAYS or words == [b"client", b"reply", b"on"]
+        return [None] if is_answered else Muted([None])
+
+    def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
+        """Runs the commands of a subscriber in RESP2."""
+        client = self._client
+        for index, arguments in enumerate(requests):
+            command = self._table.find(arguments[0])
+            if command is not None and command.name == "reset" and not self._is_answered_before(requests, batch, index):
+                self._put_back(requests, batch, index)
+                break
+            client.clients.commands_total += 1
+            client.activity.note_command(arguments[0])
+            if command is None or command.name in _WHILE_LISTENING or not command.accepts(len(arguments)):
+                self._table.run(client, arguments, client.level, batch, index, client.order)
+            else:
+                batch.fill(index, _not_while_listening(command, arguments))
+            if client.transport.closing or not client.subscriber.is_listening:
+                self._put_back(requests, batch, index + 1)
+                break
+        client.activity.note(client.activity.last_command, b"")
+
+    def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch, start: int = 0) -> None:
+        """Takes the commands between MULTI and EXEC. The requests before `start` have begun."""
+        client, table, activity = self._client, self._table, self._client.activity
+        follows_others = None in batch.replies[:start]
+        follows_others |= len(self._replies.batches) > 1 and not self._replies.is_answered_besides(batch)
+        for index, arguments in enumerate(requests[start:], start):
+            if follows_others and arguments[0].lower() == b"exec":
+                self._put_back(requests, batch, index)
+                break
+            if not queue_up(client, table, queue, arguments, batch, index):
+                activity.note_command(arguments[0])
+                table.run(client, arguments, client.level, batch, index, client.order)
+                if (client.multi.queue is not queue or client.transport.closing) and index + 1 < len(requests):
+                    self._put_back(requests, batch, index + 1)
+                    break
+        if count := len(batch.replies):
+            last = requests[count - 1]
+            client.clients.commands_total += count
+            client.node.bucket.requests += count
+            activity.note(last[0], last[1][:ARGUMENT_SHOWN] if len(last) > 1 else b"")
+        else:
+            activity.note(activity.last_command, activity.last_argument)
+
+    def run_unauthenticated(self, arguments: Request) -> None:
+        """Runs a command that needs no login, and refuses any other."""
+        client = self._client
+        command = self._table.find(arguments[0])
+        batch = self.new_batch()
+        client.clients.commands_total += 1
+        client.activity.note_command(arguments[0])
+        if command is not None and "no_auth" in command.flags:
+            self._table.run(client, arguments, client.level, batch, 0, client.order)
+        else:
+            batch.fill(0, error(client.refusal_before_login(NOAUTH)))
+
+    # Writes that the client may have given up.
+
+    def _before_abandoned_write(self, requests: list[Request]) -> list[Request]:
+        """Returns the requests before the first write that the client may have given up. The others go to the backlog.
+
+        If that write is the first request, the connection ends. A client that is still there takes this for a restart.
+        """
+        patience = self._patience
+        if not (patience.has_left or patience.may_bring_old_requests):
+            return requests
+        count = next((at for at, line in enumerate(requests) if self._may_write(line)), len(requests))
+        self._backlog.put_back(requests[count:])
+        if not count and patience.has_left:
+            self._client.permit.drop()
+        elif not count:
+            self._client.clients.reset_after_pause += 1
+            self._backlog.clear()
+            self._replies.end_with(b"")
+        return requests[:count]
+
+    def _may_write(self, line: Request) -> bool:
+        command, _ = self._table.innermost(line)
+        queue = self._client.multi.queue
+        if command is not None and command.name == "exec" and queue is not None:
+            return any(map(self._may_write, queue.commands))
+        return command is not None and "write" in command.flags
+
+    # Commands that wait for earlier updates.
+
+    def follows_update(self, request: Request) -> bool:
+        """Returns whether a command has to wait for an unfinished update, or for a queued write.
+
+        A command without keys may change the meaning of a queued write, and a script may use any key.
+        """
+        command, line = self._table.innermost(request)
+        if self.queued:
+            keys = () if command is None or command.is_script else command.keys_of(line)
+            if not keys or not self.queued.keys().isdisjoint(keys):
+                return True
+        return self._client.order.follows_update(command, line)
+
+    def queue_behind_update(self) -> bool:
+        """Queues the first command of the backlog if it is a write that waits only for earlier ones of its own keys.
+        Returns whether it has done so."""
+        client, line = self._client, self._backlog[0]
+        if (
+            ALL_KEYS in self._updating
+            or self._replies.muted
+            or client.subscriber.topics
+            or client.multi.queue is not None
+        ):
+            return False
+        if self._patience.has_left or self._patience.may_bring_old_requests:
+            return False
+        keys = keys_to_queue(client, self._table, line)
+        if not keys or any(key in self._reading or (HASHTAG in key and tag_of(key) in self._updating) for key in keys):
+            return False
+        batch = self._take_batch(1, client.now.now_ms)
+        self._queue_write(QueuedWrite(line, keys, batch, 0))
+        return True
+
+    def next_wave(self) -> None:
+        """Starts the queued writes that wait no longer. They have left the backlog, so they run even if the client has gone."""
+        client = self._client
+        self._waves.go_on()
+        self.queued.go_on(client, self._table)
+        if client.transport.gone and self.queued and client.now.wall_ms < client.activity.active_ms + CLOSED_WAIT_MS:
+            client.node.after(CLOSED_CHECK_MS, self.next_wave)
+
     def _must_wait(self, role: int, batch: ReplyBatch, index: int) -> bool:
-        """In a grouped bucket, all writes keep their order anyway."""
+        """Returns whether a write has to wait for its wave. In a grouped bucket, all writes keep their order anyway."""
         return (
             role >= HANDS_OVER
-            and not self.node.bucket.grouped
-            and self._waves.must_wait(role, self._batches, batch, index)
+            and not self._client.node.bucket.grouped
+            and self._waves.must_wait(role, self._replies.batches, batch, index)
         )
 
     def _queue_write(self, write: QueuedWrite) -> None:
-        self._queued.add(write)
-        if self._must_wait(role := self._table.role_in(write.line), write.batch, write.index):
+        self.queued.add(write)
+        role = self._table.role_in(write.line)
+        if self._must_wait(role, write.batch, write.index):
             self._waves.add(role, write.note_due)
         else:
             write.note_due()
 
-    def _queues_behind_update(self) -> bool:
-        """Takes the first command of the backlog, if it is a write that waits only for earlier ones of its own keys."""
-        line = self._backlog[0]
-        if ALL_KEYS in self._updating or self.unanswered or self.topics or self.queue is not None:
-            return False
-        if self.patience.has_left or self.patience.may_bring_old_requests:
-            return False
-        keys = keys_to_queue(self, self._table, line)
-        if not keys or any(key in self._reading or (HASHTAG in key and tag_of(key) in self._updating) for key in keys):
-            return False
-        self._batches.append(batch := ReplyBatch(self, 1, [self._backlog.popleft()]))
-        self._count_taken(1)
-        self._queue_write(QueuedWrite(line, keys, batch, 0))
-        return True
-
-    def _count_taken(self, commands: int) -> None:
-        self._open += commands
-        self._round_commands += commands
-        self.clients.commands_total += commands
-        self.node.bucket.requests += commands
-
-    def _next_wave(self) -> None:
-        """Its commands have left the backlog, so they run even if the client has gone."""
-        self._waves.go_on()
-        self._queued.go_on(self, self._table)
-        if self.gone and self._queued and self.now.wall_ms < self.last_active_ms + CLOSED_WAIT_MS:
-            self.node.after(CLOSED_LOOK_MS, self._next_wave)
-
-    def _follows_update(self, request: Request) -> bool:
-        """A command without keys may change the meaning of a queued write, and a script may use any key."""
-        command, line = self._table.innermost(request)
-        if self._queued:
-            keys = () if command is None or command.is_script else command.keys_of(line)
-            if not keys or not self._queued.keys().isdisjoint(keys):
-                return True
-        return self.order.follows_update(command, line)
-
     def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
-        """Its commands have stayed at the head of the backlog."""
+        """Answers the commands of a shared step, which are still at the head of the backlog. None says that it was refused."""
         self._updating.discard(ALL_KEYS)
-        if self.closing:
+        if self._client.transport.closing:
             return
         if replies is None:
             self._unshared = step.count
         else:
-            batch = ReplyBatch(self, step.count, [self._backlog.popleft() for _ in replies])
-            batch.began_ms = began_ms
-            self._batches.append(batch)
-            self._count_taken(step.count)
+            batch = self._take_batch(step.count, began_ms)
             for index, reply in enumerate(replies):
                 batch.fill(index, reply)
-        self._resume_later()
+        self._backlog.resume_later()
 
-    def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        command, line = self._table.innermost(requests[index])
-        if command is not None and command.only_reads and not self._may_read():
-            return False
-        is_first = command is not None and command.barrier and self._is_answered_before(requests, batch, index)
-        return command is None or self.order.admits(command, line, batch, is_first)
-
-    def _may_read(self) -> bool:
-        """Returns whether one more read may be under way (B3). HOT"""
-        reads = len(self._reading)
-        self._lacks_reads = reads >= self._reads_max and reads * len(self._holders) ** 2 >= WINDOW_MIN
-        return not self._lacks_reads
-
-    def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
-        if index:
-            before, _ = self._table.innermost(requests[index - 1])
-            return batch.replies[index - 1] is not None and before is not None and before.barrier
-        return not any(None in each.replies for each in self._batches if each is not batch)
-
-    def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """The requests from `index` on have to wait. Returns False."""
-        self._backlog.extendleft(reversed(requests[index:]))
-        self._open -= len(requests) - index
-        del batch.replies[index:]
-        if not batch.replies:
-            self._batches.pop()
-            self.unanswered += isinstance(batch.replies, Unheard)  # its command has not run
-        return False
-
-    def _resume_later(self) -> None:
-        if not self._resumes:
-            self._resumes = True
-            self._later(self._resume)
-
-    def _resume(self) -> None:
-        raise NotImplementedError
+    def _take_batch(self, count: int, began_ms: float) -> ReplyBatch:
+        """Takes so many commands from the backlog, and gives them their slots."""
+        client = self._client
+        batch = ReplyBatch(client, self._backlog.take(count), began_ms, [None] * count)
+        self._replies.add(batch, count)
+        self._window.count(count)
+        client.clients.commands_total += count
+        client.node.bucket.requests += count
+        return batch

@@ -1,185 +1,296 @@
-"""The replies and messages of a connection, which leave in the order of its requests (B2). session.py runs the commands."""
+"""The replies and messages of a connection, which leave in the order of its requests (B2).
+
+    batches:  [ +OK  $1 ]  [ message ]  [ :1  …  $3 ]      each request has a slot, which is None until it is answered
+              └──────────── written now ─────┘
+
+Whoever fills a slot makes the queue *dirty*. The node then flushes the session at the end of its turn.
+"""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
+from typing import Any, Protocol
 
+from ringwise.core.bucket_view import Flushable
 from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
-from ringwise.server.commands.admin.audit import without_secrets
-from ringwise.server.connection.clients import Client
-from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
-from ringwise.server.execute.call import CommandTable
-from ringwise.server.transactions.multi import QUEUED
+from ringwise.server.connection.order import Order
+from ringwise.server.connection.transport import Transport
+from ringwise.server.connection.window import WINDOW_MAX, Window
+from ringwise.server.monitoring.statistics import Errors
+from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
+from ringwise.wire.resp import Request
 
-# Unanswered operations of a connection: as many as keep a pipeline busy, but few until its replies have proved small,
-# since 1,000 requests of 20 bytes may ask for 1,000 values of a megabyte.
-WINDOW_MIN = 32
-WINDOW_MAX = 1024
-# Each unanswered read may hold a large value. So a connection has only so many bytes of them, by the size of its last replies.
-# Until it has had some, the nth busy connection gets `WINDOW_MIN / n²` reads, which add up to less than twice as many.
-READS_MIN, READ_BYTES_MAX = 1, 1024 * 1024
-# Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
-UNREAD_BYTES_MAX = 32 * 1024 * 1024
+UNREAD_BYTES_MAX = 32 * 1024 * 1024  # A subscriber with more unread messages is disconnected, as in Redis.
 
 
-class ReplyQueue(Client):
-    """A client with its batches of reply slots."""
+class Batch(Protocol):
+    """Has the reply slots of some requests (reply_batch.py)."""
+
+    began_ms: float
+    requests: Sequence[Request]
+    replies: list[bytes | None]
+
+    def note_sent(self) -> None: ...
+
+
+class BlockedCommand(Protocol):
+    """Is a command that may have to wait for another client (execute/blocking.py)."""
+
+    is_waiting: bool
+    is_trying: bool
+    read_bytes: int
+    keys: list[bytes]
+
+    def roles(self) -> Sequence[str]: ...
+    def note_read(self, size_bytes: int) -> None: ...
+    def end(self, reply: bytes = b"") -> None: ...
+    def check_rights(self) -> None: ...
+
+
+class Muted(list[bytes | None]):
+    """Is a list of reply slots that drop what they get."""
+
+    def __setitem__(self, index: Any, reply: Any) -> None:
+        super().__setitem__(index, reply if isinstance(index, slice) else b"")
+
+
+class _Pushes:
+    """Holds messages that no request has asked for. They take no room in the window."""
+
+    __slots__ = ("began_ms", "replies", "requests", "room_bytes", "size_bytes")
+
+    def __init__(self, began_ms: float, room_bytes: int) -> None:
+        self.began_ms = began_ms
+        self.requests: Sequence[Request] = ()
+        self.replies: list[bytes | None] = []
+        self.size_bytes = 0
+        self.room_bytes = room_bytes
+
+    def add(self, message: bytes) -> None:
+        self.replies.append(message)
+        self.size_bytes += len(message)
+
+    def note_sent(self) -> None:
+        self.replies = []
+
+
+class ReplyQueue:
+    """Holds the batches of one connection. It never calls `session`, but puts it on the node's list for the end of the turn."""
 
     __slots__ = (
-        "_batches",
-        "_client_is_slow",
+        "_count_slow_subscriber",
         "_deferred",
-        "_is_amid_reply",
+        "_dirty",
+        "_errors",
         "_large",
-        "_open",
+        "_now",
+        "_order",
         "_reading",
-        "_reads_max",
-        "_table",
-        "_window",
-        "_write",
+        "_session",
+        "_transport",
+        "batches",
+        "blocked",
+        "collected_bytes",
+        "flushed_ms",
+        "is_amid_reply",
+        "is_dirty",
+        "muted",
+        "slots",
+        "window",
     )
 
-    _table: CommandTable
-    _window: int
-
-    def _begin_replies(self, write: Callable[[bytes], None], unsent_bytes: Callable[[], int]) -> None:
-        self._write, self._unsent_bytes, self._reading = write, unsent_bytes, self.order.reading
-        self._batches: deque[ReplyBatch] = deque()
-        self._reads_max = READS_MIN
-        self._open = 0  # The batches have so many slots.
+    def __init__(
+        self,
+        node: Node,
+        session: Flushable,
+        transport: Transport,
+        order: Order,
+        errors: Errors,
+        count_slow_subscriber: Callable[[], None],
+    ) -> None:
+        self._dirty = node.dirty
+        self._now = node.now
+        self._session = session
+        self._transport = transport
+        self._order = order
+        self._reading = order.reading
+        self._errors = errors
+        self._count_slow_subscriber = count_slow_subscriber
+        self.window = Window(node)
+        self.batches: deque[Batch] = deque()
+        self.slots = 0  # The batches have so many slots for requests.
+        self.is_dirty = False  # The session is in `node.dirty`.
+        self.flushed_ms = -inf
+        self.blocked: BlockedCommand | None = None  # It has the last slot.
+        self.muted: float = 0  # So many coming commands get no reply, by CLIENT REPLY.
+        self.is_amid_reply = False  # Some pieces of a reply are written, so nothing else may be.
+        self.collected_bytes = 0  # Unfinished replies that have to be whole take so much (execute/long_replies.py).
         self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # The key is a batch and an index.
         self._large: dict[tuple[object, int], Callable[[], None]] = {}  # It is the same for `when_writable`.
-        self._is_amid_reply = False  # Some of its pieces are written, so nothing else may be.
-        self._client_is_slow = False  # It does not read its replies.
 
-    def _new_batch(self) -> ReplyBatch:
-        """For one reply."""
-        batch = ReplyBatch(self, 1)
-        self._batches.append(batch)
-        self._open += 1
-        return batch
+    # Slots.
 
-    def newest_replies(self) -> list[bytes | None]:
-        """The reply slots of the last batch, None for what is unanswered; empty if there is nothing to answer."""
-        return self._batches[-1].replies if self._batches else []
+    def add(self, batch: Batch, slots: int) -> None:
+        # hot path
+        self.batches.append(batch)
+        self.slots += slots
+
+    def cut(self, batch: Batch, index: int) -> None:
+        """Removes the slots of the last batch from `index` on, because their commands have to wait."""
+        self.slots -= len(batch.replies) - index
+        del batch.replies[index:]
+        if not batch.replies:
+            self.batches.pop()
+            self.muted += isinstance(batch.replies, Muted)
+
+    def ask_for_flush(self) -> None:
+        """Asks for a flush at the end of this turn. The queue must not be dirty yet."""
+        # hot path
+        self.is_dirty = True
+        self._dirty.append(self._session)
+
+    def _note_ready(self) -> None:
+        if not self.is_dirty:
+            self.ask_for_flush()
+
+    def newest(self) -> list[bytes | None]:
+        """Returns the slots of the last batch, or an empty list if there is nothing to answer."""
+        return self.batches[-1].replies if self.batches else []
+
+    def is_answered_besides(self, batch: Batch) -> bool:
+        """Returns whether all other batches have their replies."""
+        return not any(None in each.replies for each in self.batches if each is not batch)
+
+    def mute(self, commands: float) -> None:
+        """Drops the replies to so many coming commands."""
+        self.muted = commands
+
+    def count_collected(self, size_bytes: int) -> None:
+        self.collected_bytes += size_bytes
+
+    def set_blocked(self, command: BlockedCommand | None) -> None:
+        self.blocked = command
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.blocked is not None and self.blocked.is_waiting
+
+    # What no request has asked for.
 
     def push(self, message: bytes) -> None:
-        """A message follows the replies to all commands that have begun, such as the confirmation of its subscription.
-        But it passes a blocked command."""
-        if self.closing:
+        """Queues a message behind the replies to all commands that have begun, such as the confirmation of its subscription.
+
+        The message passes a blocked command. If the client has too much to read already, the connection ends.
+        """
+        if self._transport.closing:
             return
-        batches = self._batches
+        batches = self.batches
         at = len(batches) - (self.blocked is not None and not any(batches[-1].replies))
         pushes = batches[at - 1] if at else None
-        if not isinstance(pushes, Pushes):
-            waiting = sum(each.bytes for each in batches if isinstance(each, Pushes)) if batches else 0
-            pushes = Pushes(self, UNREAD_BYTES_MAX - self._unsent_bytes() - waiting)
+        if not isinstance(pushes, _Pushes):
+            waiting_bytes = sum(each.size_bytes for each in batches if isinstance(each, _Pushes)) if batches else 0
+            pushes = _Pushes(self._now.now_ms, UNREAD_BYTES_MAX - self._transport.unsent_bytes() - waiting_bytes)
             batches.insert(at, pushes)
-            if not self.is_dirty:
-                self.is_dirty = True
-                self.node.dirty.append(self)
-        pushes.replies.append(message)
-        pushes.bytes += len(message)
-        if pushes.bytes > pushes.room:
+            self._note_ready()
+        pushes.add(message)
+        if pushes.size_bytes > pushes.room_bytes:
             pushes.replies.clear()
-            self.clients.slow_subscribers += 1
-            self.kill()
+            self._count_slow_subscriber()
+            self._transport.kill()
+
+    def end_with(self, errors: bytes) -> None:
+        """Lets the connection end after the replies to all commands that have begun, and after these errors, if there are any."""
+        self._transport.close_when_answered()
+        last = _Pushes(self._now.now_ms, len(errors))
+        last.add(errors)
+        self.batches.append(last)
+        if errors:
+            self._errors.note(errors, ())
+        self._note_ready()
+
+    # Replies that are made only when it is their turn.
 
     def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
         """Calls `answer`, which fills that slot, when all earlier commands are answered, or the connection ends."""
-        if batch in self._batches and self._first_unanswered() != (batch, index):
+        if batch in self.batches and self._first_unanswered() != (batch, index):
             self._deferred[batch, index] = answer
         else:
             answer()
 
     def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """The same for a large reply: in a turn of its own, and only while the client reads."""
-        if batch in self._batches:
+        """Calls `answer` when all earlier commands are answered, in a turn of its own, and only while the client reads."""
+        if batch in self.batches:
             self._large[batch, index] = answer
-            self.in_next_turn(self._run_deferred)
+            self._transport.in_next_turn(self._run_deferred)
 
-    def note_large_reply(self, size_bytes: int) -> None:
-        self._reads_max = max(READS_MIN, READ_BYTES_MAX // max(1, size_bytes))
+    def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
+        """Writes a long reply, at most one piece in each turn. `reply` then fills its slot with the unwritten rest."""
+        self.when_writable(batch, index, partial(self._ask_for_piece, batch, index, pieces, reply))
 
-    def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> bool:
-        """Writes a long reply, at most one piece in each turn while the client reads. `reply` then fills its slot with the
-        unwritten rest. Returns False if the slot does not go straight to the client, as in a MULTI."""
-        own = next((each for each in self._batches if each is batch), None)
-        if self.gone or (own is not None and isinstance(own.replies, Unheard)):
-            reply(b"")
-            return True
-        if own is None:
-            return False
-        if self.clients.slow_log.is_slow(own.began_ms):
-            self._log_as_slow(own, index)
-        self.when_writable(own, index, partial(self._ask_for_piece, own, index, pieces, reply))
-        return True
+    @property
+    def has_large_replies(self) -> bool:
+        return bool(self._large)
 
-    def _ask_for_piece(self, batch: ReplyBatch, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
+    def run_deferred_later(self) -> None:
+        if self._deferred or self._large:
+            self._transport.in_next_turn(self._run_deferred)
+
+    def _ask_for_piece(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
         def write(piece: bytes | Failure) -> None:
-            if isinstance(piece, Failure) and self._is_amid_reply:
-                self.kill()  # the protocol has no way to take back the first pieces
+            if isinstance(piece, Failure) and self.is_amid_reply:
+                self._transport.kill()  # The protocol has no way to take back the first pieces.
             elif isinstance(piece, Failure):
                 reply(error(piece.reply()))
-            elif not piece or self.gone:
-                self._is_amid_reply = False
+            elif not piece or self._transport.gone:
+                self.is_amid_reply = False
                 reply(b"")
             else:
-                self._is_amid_reply = True
-                self._write(piece)
-                self._window, self._reads_max = min(self._window, WINDOW_MIN), READS_MIN
+                self.is_amid_reply = True
+                self._transport.write(piece)
+                self.window.note_piece()
                 self._large[batch, index] = partial(self._ask_for_piece, batch, index, pieces, reply)
-                if not self.is_dirty:
-                    self.is_dirty = True  # so that `flush` asks for the next turn
-                    self.node.dirty.append(self)
+                self._note_ready()  # The flush asks for the next turn.
 
         pieces(write)
 
     def _first_unanswered(self) -> tuple[object, int]:
-        return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))
+        return next(((each, each.replies.index(None)) for each in self.batches if None in each.replies), (None, 0))
 
     def _run_deferred(self) -> None:
         while answer := self._deferred.pop(self._first_unanswered(), None):
             answer()
-        if not (self._client_is_slow or self.is_dirty) and (answer := self._large.pop(self._first_unanswered(), None)):
+        if self._transport.is_congested or self.is_dirty:
+            return
+        if answer := self._large.pop(self._first_unanswered(), None):
             answer()
 
-    def _note_if_slow(self, batch: ReplyBatch) -> None:
-        """Of a pipeline, the first command without a written reply is the one that the others have waited for."""
-        if not self.clients.slow_log.is_slow(batch.began_ms) or not batch.requests:
-            return
-        index = next((at for at, reply in enumerate(batch.replies) if reply != b""), None)
-        if index is not None and batch.replies[index + 1 : index + 2] == [QUEUED]:  # they have waited for their EXEC
-            index = next((at for at in range(index + 1, len(batch.replies)) if batch.replies[at] != QUEUED), index)
-        if index is not None and batch.replies[index] is not None:
-            self._log_as_slow(batch, index)
+    # The end of a turn, and of the connection.
 
-    def _log_as_slow(self, batch: ReplyBatch, index: int) -> None:
-        log, arguments = self.clients.slow_log, batch.requests[index]
-        command = self._table.find(arguments[0])
-        if command is None or "blocking" in command.flags or command.name == "wait":
-            return
-        inner = self._table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
-        shown = (
-            [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else without_secrets(arguments)
-        )
-        try:
-            keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
-            is_private = self.clients.is_admin_password is not None and (self.was_admin or self.may_be_admin)
-            log.add(
-                self.node, shown, keys, batch.began_ms, self.address, self.name, self.rights.name, is_private=is_private
-            )
-        except Exception as mistake:  # at the end of a turn, it would stop the node
-            self.crash(mistake)
+    def begin_flush(self) -> Batch | None:
+        """Notes that the flush has come. If there is just one batch and that is answered, removes it and returns it."""
+        # hot path
+        self.is_dirty = False
+        self.flushed_ms = self._now.now_ms
+        batches = self.batches
+        if not batches:
+            return None
+        batch = batches.pop()
+        if batches or None in batch.replies:
+            batches.append(batch)
+            return None
+        self.slots = 0
+        if self._reading:
+            self._reading.clear()
+        return batch
 
-    def _ready_prefix(self) -> bytes:
-        batches = self._batches
-        if batches and batches[0].began_ms <= self.clients.slow_log.before_ms:
-            self._note_if_slow(batches[0])
+    def take_ready(self) -> bytes:
+        """Removes the replies that have nothing unanswered before them, and returns them."""
+        batches = self.batches
         parts: list[bytes] = []
         while batches:
             batch = batches[0]
@@ -191,11 +302,24 @@ class ReplyQueue(Client):
                 break
             parts.append(b"".join(replies))  # type: ignore[arg-type]
             batches.popleft()
-            if batch.is_asked_for:
-                self._open -= len(replies)
-            batch.replies, batch.requests = [], ()  # for `_reading`
+            if not isinstance(batch, _Pushes):
+                self.slots -= len(replies)
+            batch.note_sent()
         if not batches:
             self._reading.clear()
         elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
-            self.order.forget_sent()
+            self._order.forget_sent()
         return b"".join(parts)
+
+    def end_deferred(self) -> None:
+        """Runs the deferred answers of a closed connection, and drops its large replies. Queued writes may wait for either."""
+        for batch in self.batches if self._deferred or self._large else ():
+            for index in range(len(batch.replies)):
+                if answer := self._deferred.pop((batch, index), None):
+                    answer()
+                elif (batch, index) in self._large:
+                    batch.replies[index] = b""
+
+    def clear(self) -> None:
+        self.batches.clear()
+        self._large.clear()

@@ -6,20 +6,14 @@ messages.
 
 from __future__ import annotations
 
+from ringwise.core.pubsub.broker import Broker
 from ringwise.server.connection.session import Session
+from ringwise.server.node_interface import Node
 
 
 class SentinelSession(Session):
-    def subscribe(self, kind: bytes, name: bytes) -> None:
-        if not self.gone and name not in self.topics.get(kind, ()):
-            self.topics.setdefault(kind, {})[name] = None
-            self.is_listening = self.protocol == 2
-            self.node.sentinel.events.subscribe(self, kind + name)
+    __slots__ = ()
 
-    def unsubscribe(self, kind: bytes, name: bytes) -> None:
-        if name in self.topics.get(kind, ()):
-            del self.topics[kind][name]
-            if not self.topics[kind]:
-                del self.topics[kind]
-            self.is_listening = self.protocol == 2 and bool(self.topics)
-            self.node.sentinel.events.unsubscribe(self, kind + name)
+    @staticmethod
+    def broker_of(node: Node) -> Broker:
+        return node.sentinel.events

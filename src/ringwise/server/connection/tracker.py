@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Sequence
-from typing import Protocol
 
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.peers.messages import ANY_BUCKET
-from ringwise.server.access.rights import Rights, Row
+from ringwise.server.access.rights import Row
+from ringwise.server.connection.subscriber import Subscriber
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import NULL, bulk, encode, integer, push
 from ringwise.wire.resp import Request
@@ -21,31 +22,16 @@ OWN_WRITES_MAX = 1_024
 KEYS_AT_ONCE = 1_000  # in one message
 
 
-class Connection(Protocol):
-    """clients.py"""
-
-    id: int
-    node: Node
-    protocol: int
-    gone: bool
-    is_listening: bool
-    rights: Rights
-
-    @property
-    def is_blocked(self) -> bool: ...
-    def push(self, message: bytes) -> None: ...
-    def newest_replies(self) -> list[bytes | None]: ...
-    def choose_paths(self) -> None: ...
-
-
 class Tracker:
     """Its attributes are the options of CLIENT TRACKING."""
 
-    def __init__(self, client: Connection, is_broadcast: bool) -> None:
-        self._client, self._node = client, client.node
+    def __init__(self, node: Node, subscriber: Subscriber, is_broadcast: bool) -> None:
+        self._node = node
+        self._subscriber = subscriber
+        self._login = subscriber.login
         self.is_broadcast = is_broadcast
         self.prefixes: list[bytes] = []
-        self.target: Connection | None = None  # of REDIRECT
+        self.target: Subscriber | None = None  # of REDIRECT
         self.is_opt_in = self.is_opt_out = self.skips_own = False
         self.is_asked = False  # by CLIENT CACHING, for the next command or transaction
         self.has_lost_target = False
@@ -57,21 +43,28 @@ class Tracker:
         self._is_asked_for_multi = False
         self._is_waiting = False
 
-    @property
-    def is_passive(self) -> bool:
-        """Whether its next commands need not come here."""
-        is_busy = self.is_asked or self.skips_own or self._client.node.bucket.rules.cache_ms
+    def set_options(
+        self, prefixes: list[bytes], target: Subscriber | None, *, opt_in: bool, opt_out: bool, skips_own: bool
+    ) -> None:
+        """Takes the options of a CLIENT TRACKING ON. Its prefixes are added to the earlier ones."""
+        self.prefixes += prefixes
+        self.target = target
+        self.has_lost_target = False
+        self.is_opt_in = opt_in
+        self.is_opt_out = opt_out
+        self.skips_own = skips_own
+
+    def is_passive_in(self, bucket: Bucket) -> bool:
+        """Returns whether its next commands on this bucket need not come here."""
+        is_busy = self.is_asked or self.skips_own or bucket.rules.cache_ms
         return (self.is_broadcast or self.is_opt_in) and not is_busy
 
     def set_asked(self, is_asked: bool) -> None:
-        if is_asked != self.is_asked:
-            self.is_asked = is_asked
-            self._client.choose_paths()
+        self.is_asked = is_asked
 
     def before_multi(self) -> None:
         """CLIENT CACHING holds for this transaction, and ends even if that never runs."""
         self._is_asked_for_multi = self.is_asked
-        self.set_asked(False)
 
     def before_exec(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:
         """Each line will run in the bucket of its node."""
@@ -83,8 +76,6 @@ class Tracker:
         """The command is about to run, outside a transaction. HOT"""
         self.has_tracked_last = not self.is_broadcast and self.is_asked == self.is_opt_in
         self._prepare(node, command, line)
-        if not command.full_name.startswith("client|"):
-            self.set_asked(False)
 
     def _prepare(self, node: Node, command: Row, line: Request) -> None:
         keys = [key for key in command.keys_of(line) if 0 < len(key) <= node.config.key_bytes_max]
@@ -120,7 +111,7 @@ class Tracker:
     # -- what the node calls (core/tracking/tracked_keys.py)
 
     def buckets(self) -> Collection[int]:
-        labels = self._client.rights.buckets
+        labels = self._login.rights.buckets
         if labels is None:
             return (ANY_BUCKET,)
         numbers = [bucket.number for bucket in self._node.buckets if bucket.label in labels]
@@ -128,10 +119,10 @@ class Tracker:
         return numbers
 
     def may_have_cached(self, bucket: int) -> bool:
-        return bucket in self._cached or (self.is_broadcast and not self._client.rights.is_confined)
+        return bucket in self._cached or (self.is_broadcast and not self._login.rights.is_confined)
 
     def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
-        rights = self._client.rights
+        rights = self._login.rights
         if rights.is_confined and not ((found := self._node.buckets.get(bucket)) and rights.uses_bucket(found.label)):
             return
         self._changes.append(((bucket, key), set(checksums)))
@@ -140,14 +131,14 @@ class Tracker:
         """With NOLOOP, the record of a write is known only with its reply."""
         if self._is_waiting:
             return
-        if self.skips_own and None in (replies := self._client.newest_replies()):
+        if self.skips_own and None in (replies := self._subscriber.replies.newest()):
             self._is_waiting = True
             self._send_after(replies)
         else:
             self._send_changes()
 
     def _send_after(self, replies: list[bytes | None]) -> None:
-        if None in replies and not (self._client.is_blocked or self._client.gone):
+        if None in replies and not (self._subscriber.replies.is_blocked or self._subscriber.transport.gone):
             self._node.after(0, lambda: self._send_after(replies))
         else:
             self._is_waiting = False
@@ -172,11 +163,12 @@ class Tracker:
 
     def tell(self, keys: list[bytes] | None) -> None:
         """None stands for all keys."""
-        client, target = self._client, self.target or self._client
-        if target.gone and target is not client:
+        own = self._subscriber
+        target = self.target or own
+        if target.transport.gone and target is not own:
             self.has_lost_target = True
-            if client.protocol == 3:
-                client.push(push([bulk(b"tracking-redir-broken"), integer(target.id)], 3))
+            if own.protocol == 3:
+                own.push(push([bulk(b"tracking-redir-broken"), integer(target.id)], 3))
             return
         names = NULL[target.protocol] if keys is None else encode([*keys], target.protocol)
         if target.protocol == 3:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Reversible
 from typing import TypeAlias
 
-from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.reply_queue import Batch
 from ringwise.wire.resp import Request
 
 STORES, CHANGES, HANDS_OVER, DELETES = 1, 2, 4, 8  # These are the roles of writes.
@@ -39,11 +39,11 @@ class Waves:
 
     def __init__(self, role_in: Callable[[Request], int]) -> None:
         self._role_in = role_in
-        self._seen: tuple[ReplyBatch | None, int] = None, 0  # The lines have all before this slot.
+        self._seen: tuple[Batch | None, int] = None, 0  # The lines have all before this slot.
         # Each role that waits has a line of the slots of unanswered writes, and of its own commands between them.
-        self._lines: dict[int, deque[tuple[ReplyBatch, int] | Start]] = {role: deque() for role in _AWAITED}
+        self._lines: dict[int, deque[tuple[Batch, int] | Start]] = {role: deque() for role in _AWAITED}
 
-    def must_wait(self, role: int, batches: Reversible[ReplyBatch], batch: ReplyBatch, index: int) -> bool:
+    def must_wait(self, role: int, batches: Reversible[Batch], batch: Batch, index: int) -> bool:
         """Returns whether a command in this slot has to. `batches` are those of its connection. HOT"""
         if batch is self._seen[0]:
             self._note(batch, self._seen[1], index)
@@ -56,13 +56,13 @@ class Waves:
         _drop_answered(line := self._lines[role])
         return bool(line)
 
-    def _unseen(self, batches: Reversible[ReplyBatch]) -> Iterator[ReplyBatch]:
+    def _unseen(self, batches: Reversible[Batch]) -> Iterator[Batch]:
         for each in reversed(batches):
             yield each
             if each is self._seen[0]:
                 return
 
-    def _note(self, batch: ReplyBatch, start: int, end: int) -> None:
+    def _note(self, batch: Batch, start: int, end: int) -> None:
         for at in range(start, min(end, len(batch.requests))):
             if batch.replies[at] is None and (role := self._role_in(batch.requests[at])):
                 for waiter, line in self._lines.items():
@@ -84,7 +84,7 @@ class Waves:
                 _drop_answered(line)
 
 
-def _drop_answered(line: deque[tuple[ReplyBatch, int] | Start]) -> None:
+def _drop_answered(line: deque[tuple[Batch, int] | Start]) -> None:
     """A batch whose replies are sent has no slots."""
     while line and type(slot := line[0]) is tuple and not (slot[0].replies and slot[0].replies[slot[1]] is None):
         line.popleft()

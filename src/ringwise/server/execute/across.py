@@ -132,7 +132,7 @@ def run_across(view: PlanView, step: Lines) -> Result:
     """For `run_step` (steps.py)."""
     call, bucket, batches = view.call, view.bucket, view.node.transactions.batches
     call.hold_back_others()
-    wait(partial(call.client.after_earlier, call.batch, call.index))
+    wait(partial(call.client.replies.after_earlier, call.batch, call.index))
     member = view.at_length(_Member, view, step)
     size = max(len(step.lines), len(member.named))
     may_share = size <= SIZE_MAX // 4 and not (step.copies or member.skips_own)
@@ -187,7 +187,7 @@ class _Transaction:
             outcomes = results = self._try_until_committed()
             for member, result in zip(self._members, results, strict=True):
                 published += chain(member.step.messages, *result.later)
-                member.view.call.client.guarded(member.step.publish)(result)
+                member.view.call.client.transport.guarded(member.step.publish)(result)
         except Failure as failure:
             outcomes = repeat(None if is_refusal(failure) and len(self._members) > 1 else failure)
         except Exception:
@@ -333,7 +333,7 @@ class _Transaction:
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
         """Notes what its scripts write, for their next call."""
         view.task, written = member.task, view.used.written
-        view.on_cluster_port, view.may_mark = member.view.call.client.on_cluster_port, member.may_mark
+        view.on_cluster_port, view.may_mark = member.view.call.client.profile.on_cluster_port, member.may_mark
         try:
             result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:

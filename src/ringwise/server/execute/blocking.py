@@ -23,7 +23,7 @@ from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.sink import Then
 from ringwise.core.updates.waiters import QUIET_MS
 from ringwise.server.connection.order import Order
-from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.reply_batch import ReplySink
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.wire.replies import NULL, NULL_ARRAY, error
@@ -92,7 +92,7 @@ class _Try(Call):
         """A step that changes nothing brings what it finds to as many owners as a write needs (R11)."""
 
         def failed(failure: Failure) -> None:
-            if self.client.closing or failure.code not in _PASSING:
+            if self.client.transport.closing or failure.code not in _PASSING:
                 self.fail(as_unknown(failure))
             else:
                 self.node.after(CONFIRM_PAUSE_MS, partial(self._confirm, keys, deliver))
@@ -105,11 +105,11 @@ class _Try(Call):
             deliver()
 
 
-class Blocked(ReplyBatch):
+class Blocked(ReplySink):
     """A command that may have to wait, and the place for the replies of its tries."""
 
     def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
-        super().__init__(call.client, 1)
+        self.client = call.client
         self._function, self._call, self._undo = function, call, wait.undo
         self.keys, self._wait_for, self.takes = list(wait.keys), wait, wait.undo is not None
         self._end_ms = call.node.now.now_ms + wait.timeout_ms
@@ -121,7 +121,7 @@ class Blocked(ReplyBatch):
         self._last_reply: bytes | None = None  # for the client, unless the try finds something
         self.read_bytes = 0  # of later commands (server/connection/session.py)
         call.hold_back_others()
-        self.client.blocked = self
+        self.client.replies.set_blocked(self)
         self._note_consumer()
         waiters = call.node.waiters
         self._asks_for_ends = False
@@ -165,6 +165,9 @@ class Blocked(ReplyBatch):
         """A try always runs to its end. If the client has left by then, `fill` puts back what the try has taken."""
         return False
 
+    def note_read(self, size_bytes: int) -> None:
+        self.read_bytes += size_bytes
+
     def roles(self) -> Sequence[str]:
         wait = self._wait_for
         return [wait.kind.entry] * len(self.keys) if wait.wanted is None else wait.wanted()
@@ -174,7 +177,7 @@ class Blocked(ReplyBatch):
             self._asks_for_ends = self.is_waiting = False
             self._call.node.waiters.remove(self)
         self._is_woken = self.is_trying
-        if self.client.closing:
+        if self.client.transport.closing:
             self.end()
         elif not self.is_trying:
             self.is_trying = self.has_tried = True
@@ -191,14 +194,14 @@ class Blocked(ReplyBatch):
         except Failure as failure:
             call.fail(failure)
         except Exception as mistake:
-            self.client.crash(mistake)
+            self.client.transport.crash(mistake)
 
     def fill(self, index: int, reply: bytes) -> None:
         """A try has ended."""
         assert self.is_trying
         self.is_trying = False
         if reply not in _NOTHING:
-            if self.client.closing and self._undo is not None and reply[:1] != b"-":
+            if self.client.transport.closing and self._undo is not None and reply[:1] != b"-":
                 self._call.run_unheard(self._undo(reply))
                 reply = NULL_ARRAY[self.client.protocol]
             self._answer(reply)
@@ -212,7 +215,7 @@ class Blocked(ReplyBatch):
 
     def _wait(self) -> None:
         self.is_waiting = True
-        self.client.leave_place()
+        self.client.permit.release()  # It waits for another client, so it must keep nobody out (B7).
         if self._end_ms != inf:
             self._check_time()
 
@@ -234,7 +237,7 @@ class Blocked(ReplyBatch):
 
     def check_rights(self) -> None:
         """Its user has other rules now."""
-        call, rights = self._call, self.client.rights
+        call, rights = self._call, self.client.login.rights
         if (denial := rights.denial(call.command, call.arguments, self.bucket.label)) is not None:
             self.end(error(NotAllowed(denial.text(rights.name)).reply()))
 
@@ -245,7 +248,8 @@ class Blocked(ReplyBatch):
         """It has a reply. Returns the call that gets it."""
         if self.is_waiting:
             self._call.node.waiters.remove(self)
-        has_waited, self.is_waiting, self.client.blocked = self.is_waiting, False, None
+        has_waited, self.is_waiting = self.is_waiting, False
+        self.client.replies.set_blocked(None)
         tracker = self.client.tracker
         if tracker is not None and has_waited and tracker.has_tracked_last and self._call.command.only_reads:
             tracker.tell(self.keys)  # R18: an invalidation may have passed this reply

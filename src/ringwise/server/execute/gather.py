@@ -41,7 +41,7 @@ class Gather(Collector):
         except Failure as failure:
             self.call.fail(failure)
         except Exception as error:
-            self.call.client.crash(error)
+            self.call.client.transport.crash(error)
         del self._done, self._failed  # which may keep this object
 
     def is_abandoned(self, index: int) -> bool:

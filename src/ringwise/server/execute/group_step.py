@@ -71,7 +71,7 @@ class Task(Struct, array_like=True, gc=False):
 
     def of_client(self, client: Client) -> Task:
         """Adds what its scripts have to know of a client that `is_screened`. Returns itself."""
-        self.user = b"" if client.rights.is_unlimited else client.rights.name or NO_USER
+        self.user = b"" if client.login.rights.is_unlimited else client.login.rights.name or NO_USER
         self.is_full = client.node.bucket.is_full
         return self
 

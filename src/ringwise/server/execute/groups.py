@@ -37,7 +37,7 @@ def keys_of(call: Call) -> list[bytes]:
 
 def may_cross(client: Client) -> bool:
     """Whether it can have a step across groups. A client of Redis Cluster expects the error."""
-    return not (client.node.bucket.grouped or client.on_cluster_port)
+    return not (client.node.bucket.grouped or client.profile.on_cluster_port)
 
 
 def has_majority(level: Level) -> bool:

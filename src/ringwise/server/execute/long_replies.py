@@ -20,6 +20,9 @@ from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers.kept_replies import Source, Then, is_ticket, ticket_in
 from ringwise.core.slices import paced
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.reply_queue import Muted
+from ringwise.server.connection.slow_commands import log_slow_command
 from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import PIECE_BYTES, Encoded, Pieces, error
@@ -138,13 +141,19 @@ class LongReply:
         if not is_ticket(part):
             return Pieces.of_encoded(part).left
         self._stored_bytes += (ticket := ticket_in(part)).stored_bytes
-        return node.kept_replies.open(ticket, lambda: bool(self._parts) and not self._client.gone)
+        return node.kept_replies.open(ticket, lambda: bool(self._parts) and not self._client.transport.gone)
 
     def send(self) -> None:
-        call = self._call
-        if self._client.send_pieces(call.batch, call.index, self._next, self._end):
-            return
-        if self._stored_bytes > REPLY_BYTES_MAX:
+        call, client = self._call, self._client
+        # The slot of a command in a MULTI does not go straight to the client.
+        batch = call.batch if isinstance(call.batch, ReplyBatch) and call.batch in client.replies.batches else None
+        if client.transport.gone or (batch is not None and isinstance(batch.replies, Muted)):
+            self._end(b"")
+        elif batch is not None:
+            if client.clients.slow_log.is_slow(batch.began_ms):
+                log_slow_command(client, call.table, batch, call.index)
+            client.replies.send_pieces(batch, call.index, self._next, self._end)
+        elif self._stored_bytes > REPLY_BYTES_MAX:
             self._collect(too_long())
         else:
             self._collect_more()
@@ -162,7 +171,7 @@ class LongReply:
         elif isinstance(part := self._parts[0], Iterator):
             pass_on(next(part, b""))
         else:
-            part(self._client.guarded(pass_on))
+            part(self._client.transport.guarded(pass_on))
 
     def _collect_more(self) -> None:
         while self._parts and isinstance(part := self._parts[0], Iterator):
@@ -172,7 +181,7 @@ class LongReply:
 
     def _keep(self, piece: bytes) -> None:
         self._collected.append(piece)
-        self._client.collected_bytes += len(piece)
+        self._client.replies.count_collected(len(piece))
 
     def _collect(self, piece: bytes | Failure) -> None:
         """The commands of a MULTI run side by side, so they share the limit."""
@@ -181,14 +190,14 @@ class LongReply:
             self._end(error((UnknownOutcome(1, 1, str(piece)) if has_written else piece).reply()))
         elif not piece:
             self._end(b"".join(self._collected))
-        elif self._client.collected_bytes + len(piece) > REPLY_BYTES_MAX:
+        elif self._client.replies.collected_bytes + len(piece) > REPLY_BYTES_MAX:
             self._collect(too_long())
         else:
             self._keep(piece)
             self._collect_more()
 
     def _end(self, rest: bytes) -> None:
-        self._client.collected_bytes -= sum(map(len, self._collected))
+        self._client.replies.count_collected(-sum(map(len, self._collected)))
         self._parts.clear()
         self._collected.clear()
         self._call.reply(rest)

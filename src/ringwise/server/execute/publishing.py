@@ -33,7 +33,7 @@ def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
 def exclude_publishers(view: PlanView, key: bytes, exclusion: int) -> Leave:
     """It waits for the earlier commands of the connection, too, whose messages and writes come first."""
     call, level = view.call, LOCAL_QUORUM if exclusion == AMONG_LOCAL else QUORUM
-    wait(partial(call.client.after_earlier, call.batch, call.index))
+    wait(partial(call.client.replies.after_earlier, call.batch, call.index))
     leave: Leave = wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
     return leave
 

@@ -16,7 +16,7 @@ from ringwise.core.sink import Sink
 from ringwise.server.access.screening import passes
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.order import Order
-from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.reply_batch import lone_slot
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Call, Command, CommandTable
 from ringwise.server.execute.function import Function
@@ -62,7 +62,7 @@ class SharedStep(Sink):
             command.is_script != self._commands[0].is_script or (command.is_script and len(self._lines) == SCRIPTS_MAX)
         ):
             return False
-        if client.is_screened and not passes(client, command, line):
+        if client.paths.is_screened and not passes(client, command, line):
             return False
         self._parts += len(line)
         if self._parts > ATTEMPT_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
@@ -103,16 +103,14 @@ class SharedStep(Sink):
         self._began_ms = began_ms
         if self.crosses:
             head = client, node, self._table, self._commands[0], self._lines[0], client.level
-            batch = ReplyBatch(client, 1)
-            batch.began_ms = began_ms
-            PlanView.of(Call(*head, batch, 0, Order())).start(self._run_across)
+            PlanView.of(Call(*head, lone_slot(client, began_ms), 0, Order())).start(self._run_across)
             return
         level = level_to_write(node, key, client.level) if self._commands[0].is_script else client.level
         for each in self._keys:
             client.note_write(node, each, level)
         task = Task(key, len(self._keys) > 1, client.protocol, node.now.wall_ms, self._lines, {}, False, NO_EXCLUSION)
         task.is_pipeline = True
-        if client.is_screened:
+        if client.paths.is_screened:
             task.of_client(client)
         node.run(key, GroupStep.of(node, self._table, task), level, self, 0)
 
@@ -130,7 +128,7 @@ class SharedStep(Sink):
         return ANSWERED
 
     def is_abandoned(self, index: int) -> bool:
-        return self._client.patience.has_given_up(self._began_ms)
+        return self._client.permit.patience.has_given_up(self._began_ms)
 
     def replied(self, index: int, reply: bytes) -> None:
         self._end(result_of(reply).replies if reply[0] == PACKED else None)
@@ -144,7 +142,7 @@ class SharedStep(Sink):
         try:
             self._done(replies)
         except Exception as mistake:  # amid a peer's frame, it would cost the link
-            self._client.crash(mistake)
+            self._client.transport.crash(mistake)
 
 
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
@@ -154,7 +152,7 @@ def shared_step(client: Client, table: CommandTable, requests: list[Request], st
         return None
     if not (first[1] == second[1] or table.is_script(first) or (node.bucket.grouped and _may_be_forwarded(node))):
         return None
-    if node.bucket.merge or node.bucket.rules.cache_ms or client.topics:
+    if node.bucket.merge or node.bucket.rules.cache_ms or client.subscriber.topics:
         return None
     step = SharedStep(client, table, requests[start : start + COMMANDS_MAX])
     return step if step.count > 1 else None

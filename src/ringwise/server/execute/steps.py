@@ -89,7 +89,7 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
         key, len(keys) > 1, view.protocol, view.now_ms, lines, step.watched, step.is_optional, exclusion, bool(messages)
     )
     task.scripts_may_write = scripts_may_write
-    if call.client.is_screened:
+    if call.client.paths.is_screened:
         task.of_client(call.client)
     task.only_reads = not (writes or any(map(call.table.is_script, lines)))
     if writes and not call.updating:

@@ -43,7 +43,9 @@ class Walk:
         if self.is_over:
             return None
         if call.updating:
-            call.client.wait_for_next_turn(may_cancel=not call.command.is_script and call.command.name != "exec")
+            call.client.transport.wait_for_next_turn(
+                may_cancel=not call.command.is_script and call.command.name != "exec"
+            )
         else:
             call.hold_back_others()
         names, level = names or self.names_max, self.level or call.level

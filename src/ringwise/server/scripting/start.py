@@ -64,7 +64,7 @@ class ScriptFunction(Function):
             is_usual = is_usual and not node.scripts.has_crossed(text) and uses_only_named_keys(call.table, text)
             if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:
                 task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
-                if call.client.is_screened:
+                if call.client.paths.is_screened:
                     task.of_client(call.client)
                 level = level_to_write(node, key, call.level)
                 call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, line, level))
@@ -193,4 +193,4 @@ def _answer(call: Call, line: Request, may_have_published: bool, result: Result)
             call.run_unheard(message)
         call.reply(reply)
 
-    call.client.after_earlier(call.batch, call.index, publish)
+    call.client.replies.after_earlier(call.batch, call.index, publish)

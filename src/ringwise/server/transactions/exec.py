@@ -14,7 +14,7 @@ from ringwise.core.fibers import Work, wait, wait_for_each
 from ringwise.server.access.screening import screen_transaction
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
-from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.reply_batch import ReplySink
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
@@ -42,11 +42,14 @@ REPEATS_BATCH = b"-CLUSTERDOWN "
 REFUSED_ALONE = b"-ERR this command was refused, but others of its batch may have been applied: "
 
 
-class Transaction(ReplyBatch):
+class Transaction(ReplySink):
     """The reply slots of the commands of a MULTI. Its methods run on fibers."""
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
-        super().__init__(call.client, len(commands), commands)
+        self.client = call.client
+        self.requests = commands
+        self.replies: list[bytes | None] = [None] * len(commands)
+        self._began_ms = call.client.now.now_ms
         self._call, self._size = call, 0  # The size is that of the replies, in bytes.
         self._under_way: dict[
             int, tuple[Sequence[int], Work]
@@ -59,7 +62,7 @@ class Transaction(ReplyBatch):
                 return Encoded(NULL_ARRAY[view.protocol])
         except Cut as cut:
             if cut.reason:
-                self.client.clients.note_cut(self.client.address, cut.reason)
+                self.client.clients.note_cut(self.client.transport.address, cut.reason)
             self._run_pieces(view)
         else:
             self._complete(range(len(self.requests)), known)
@@ -75,7 +78,7 @@ class Transaction(ReplyBatch):
             else:
                 wait(partial(self._begin, [at]))
             if number % UNDER_WAY_MAX == UNDER_WAY_MAX - 1:
-                self.client.wait_for_next_turn(may_cancel=False)
+                self.client.transport.wait_for_next_turn(may_cancel=False)
 
     def _run_pieces(self, view: PlanView) -> None:
         start = 0
@@ -89,7 +92,7 @@ class Transaction(ReplyBatch):
     def _run_together(self, pieces: list[list[int]]) -> None:
         if self._begun >= UNDER_WAY_MAX:
             self._begun = 0
-            self.client.wait_for_next_turn(may_cancel=False)
+            self.client.transport.wait_for_next_turn(may_cancel=False)
         self._begun += len(pieces)
         wait_for_each(lambda at, then: self._begin(pieces[at], then), range(len(pieces)), len(pieces))
 
@@ -113,6 +116,9 @@ class Transaction(ReplyBatch):
         self._under_way.pop(view.call.index)[1]()
         return ANSWERED
 
+    def is_abandoned(self, index: int) -> bool:
+        return self.client.permit.patience.has_given_up(self._began_ms)
+
     def fill(self, index: int, reply: bytes) -> None:
         """If a piece fails, that is the reply to each of its commands."""
         positions, then = self._under_way.pop(index)
@@ -135,14 +141,14 @@ class Transaction(ReplyBatch):
 
 def exec_(call: Call) -> None:
     client = call.client
-    queue, client.queue = client.queue, None
+    queue, watched = client.multi.queue, client.multi.watch
     if queue is None:
         # Libraries that send a whole batch at once show this error rather than MULTI's.
         raise CommandError("ERR EXEC without MULTI" if client.clients.multi else EXEC_SWITCHED_OFF)
-    watched, client.watch = client.watch, None
+    client.multi.end()
     if queue.failed:
         raise CommandError(ABORTED)
-    if client.is_screened:
+    if client.paths.is_screened:
         screen_transaction(client, call.table, queue.commands)
     call.hold_back_others()
     PlanView.of(call).start(Transaction(call, queue.commands).run, watched)

@@ -31,12 +31,12 @@ def queue_up(
     try:
         if command is None or not (command.is_on_keys and command.least <= len(arguments) <= command.most):
             _check(client, table, arguments)
-        if client.is_screened:
+        if client.paths.is_screened:
             check(client, table, arguments, queue.node, IN_MULTI)
-            queue.node = selected_after(queue.node, arguments)
+            queue.select(selected_after(queue.node, arguments))
         queue.add(arguments)
     except Failure as failure:
-        queue.failed = True
+        queue.note_refusal()
         batch.failed(index, failure)
     else:
         batch.fill(index, QUEUED)
@@ -59,14 +59,14 @@ def _check(client: Client, table: CommandTable, arguments: Request) -> None:
 def multi(call: Call) -> None:
     if not call.client.clients.multi:
         raise CommandError(SWITCHED_OFF)
-    if call.client.queue is not None:
+    if call.client.multi.queue is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    call.client.queue = CommandQueue(call.node)
+    call.client.multi.begin(call.node)
     call.reply(OK)
 
 
 def discard(call: Call) -> None:
-    if call.client.queue is None:
+    if call.client.multi.queue is None:
         raise CommandError("ERR DISCARD without MULTI")
-    call.client.queue = call.client.watch = None
+    call.client.multi.end()
     call.reply(OK)

@@ -18,7 +18,7 @@ from ringwise.core.slices import paced_if_many
 from ringwise.server.commands import pubsub, scripts
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
-from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.reply_batch import ReplySink
 from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
@@ -320,10 +320,13 @@ class _Needs:
                 self.is_apart = True
 
 
-class _OneReply(ReplyBatch):
+class _OneReply(ReplySink):
     def __init__(self, view: PlanView) -> None:
-        super().__init__(view.call.client, 1)
         self._view = view
+        self._began_ms = view.call.client.now.now_ms
+
+    def is_abandoned(self, index: int) -> bool:
+        return self._view.call.client.permit.patience.has_given_up(self._began_ms)
 
     def fill(self, index: int, reply: bytes) -> None:
         self._view.replied(0, reply)

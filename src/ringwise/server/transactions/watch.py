@@ -28,11 +28,11 @@ Then: TypeAlias = Callable[[dict[bytes, bytes] | Failure], None]  # It gets the 
 
 
 def watch(call: Call) -> None:
-    if call.client.queue is not None:
+    if call.client.multi.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     client, node = call.client, call.node
     keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
-    before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
+    before = client.multi.watch or Watch(node.bucket, {}, node.now.now_ms)
     if before.bucket is not node.bucket:
         raise NoStep(NO_WATCH)
     if not (may_cross(call.client) or is_one_group(node.bucket, {*keys, *before.fingerprints})):
@@ -60,7 +60,7 @@ def _note(view: PlanView, keys: list[bytes], before: Watch) -> Value:
         if isinstance(outcome, Failure):
             raise outcome
         fingerprints |= outcome
-    view.call.client.watch = before._replace(fingerprints=fingerprints | before.fingerprints)
+    view.call.client.multi.set_watch(before._replace(fingerprints=fingerprints | before.fingerprints))
     return DONE
 
 
@@ -75,5 +75,5 @@ def _read_group(view: PlanView, keys: list[bytes], then: Then) -> Value:
 
 
 def unwatch(call: Call) -> None:
-    call.client.watch = None
+    call.client.multi.set_watch(None)
     call.reply(OK)

@@ -190,7 +190,7 @@ def test_siblings_that_a_function_should_have_merged_say_why_they_stand(client: 
     nothing = client("RW.GET k")[b"context"]
     for value in ("a", "b"):
         client("RW.PUT", "k", value, "CONTEXT", nothing)
-    client.connection.session.node.bucket.merge_failure = "it raised KeyError"
+    client.connection.session.client.node.bucket.merge_failure = "it raised KeyError"
     shown = client("RW.GET k")
     assert len(shown[b"siblings"]) == 2 and shown[b"merge"] == b"failed: it raised KeyError"
     client("SET k one")

@@ -57,7 +57,7 @@ class TestKill:
 
     def test_by_address(self) -> None:
         both = Two()
-        both.second.session.address = "127.0.0.1:50001"
+        both.second.session.client.transport.address = "127.0.0.1:50001"
         assert both("CLIENT KILL 127.0.0.1:50001") == b"OK"
         both.second.settle()
         assert both.second.is_closed
@@ -65,7 +65,7 @@ class TestKill:
 
     def test_by_the_address_that_was_come_to(self) -> None:
         both = Two()
-        both.second.session.local_address = "127.0.0.1:10379"
+        both.second.session.client.transport.local_address = "127.0.0.1:10379"
         assert b" laddr=127.0.0.1:7379 " in both("CLIENT INFO") and b" laddr=127.0.0.1:10379 " in both("CLIENT LIST")
         assert both("CLIENT KILL LADDR 127.0.0.1:9") == 0
         assert both("CLIENT KILL LADDR 127.0.0.1:10379") == 1
@@ -183,7 +183,7 @@ def test_commands_are_counted_by_family_and_errors_by_their_first_word() -> None
     ]
     for line in lines:
         connection.run(*line.split())
-    clients = connection.session.clients
+    clients = connection.session.client.clients
     families = Counter(GROUPS.get(name, name) for name in clients.commands_by_name().elements())
     assert families == {"string": 4, "unknown": 1, "set": 3, "transactions": 2, "rw.at": 1}
     assert clients.errors.by_code == {"ERR": 2, "WRONGTYPE": 2}

@@ -128,13 +128,14 @@ def test_a_long_range_is_of_one_moment_and_lets_others_in(monkeypatch):
     monkeypatch.setattr(long_replies, "PIECE_ELEMENTS", 3)
     cluster = Racing()
     reader, turns = numbered(cluster, cluster.nodes[0]), []
-    later = reader.session.in_next_turn
+    transport = reader.session.client.transport
+    later = transport.later
 
     def after_a_pop(callback):
         turns.append(cluster.client(cluster.nodes[0]).start(says("RPOP k")))
         later(callback)
 
-    reader.session.in_next_turn = after_a_pop
+    transport.later = after_a_pop
     assert reader("LRANGE k 0 -1") == NUMBERS
     assert len(cluster.finish(turns)) >= 9
 

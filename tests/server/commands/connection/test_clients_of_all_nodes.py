@@ -6,7 +6,7 @@ import re
 from functools import partial
 
 import pytest
-from tests.server.racing import Racing, says
+from tests.server.racing import Client, Racing, says
 
 from ringwise.server.commands.connection.clients import answer_member
 from ringwise.server.connection.clients import Clients, first_id_of
@@ -23,13 +23,10 @@ class Connected(Racing):
             node.member_clients.serve(partial(answer_member, clients))
 
     def login(self, at, line="PING", is_admin=False):
-        client, clients = self.client(self.nodes[at]), self.clients[self.nodes[at]]
-        session = client.session
-        session.clients, session.id = clients, clients.add(session)
-        session.address, session.is_admin = (
-            f"127.0.0.1:{at}{len(clients.sessions)}",
-            is_admin or not clients.is_admin_password,
-        )
+        clients = self.clients[self.nodes[at]]
+        client = Client(self, self.nodes[at], clients)
+        client.session.client.transport.address = f"127.0.0.1:{at}{len(clients.sessions)}"
+        client.session.client.login.is_admin |= is_admin
         client(line)
         return client
 
@@ -39,20 +36,20 @@ def ids_in(text):
 
 
 def ids_of(*clients):
-    return {each.session.id for each in clients}
+    return {each.session.client.id for each in clients}
 
 
 def test_a_list_has_the_named_connections_of_other_nodes_or_all_or_none():
     cluster = Connected()
     asker, worker, unnamed = cluster.login(0), cluster.login(1, "CLIENT SETNAME worker"), cluster.login(2)
-    assert len(ids_of(asker, worker, unnamed)) == 3 and unnamed("CLIENT ID") == unnamed.session.id < 2**53
+    assert len(ids_of(asker, worker, unnamed)) == 3 and unnamed("CLIENT ID") == unnamed.session.client.id < 2**53
     assert ids_in(asker("CLIENT LIST")) == ids_in(asker("CLIENT LIST TYPE normal")) == ids_of(asker, worker)
     assert ids_in(asker("CLIENT LIST SCOPE cluster")) == ids_of(asker, worker, unnamed)
     assert ids_in(asker("CLIENT LIST TYPE normal SCOPE node")) == ids_of(asker)
-    assert ids_in(asker(f"CLIENT LIST ID {unnamed.session.id} 5")) == ids_of(unnamed)
+    assert ids_in(asker(f"CLIENT LIST ID {unnamed.session.client.id} 5")) == ids_of(unnamed)
     assert asker("CLIENT LIST TYPE pubsub") == ""
     assert asker("CLIENT LIST SCOPE world") == "-ERR SCOPE is NODE or CLUSTER"
-    asker.session.on_cluster_port = True
+    asker.session.client.profile.on_cluster_port = True
     assert ids_in(asker("CLIENT LIST")) == ids_of(asker)
 
 
@@ -72,15 +69,21 @@ def test_a_list_has_the_named_connections_of_other_nodes_or_all_or_none():
 def test_a_kill_reaches_other_nodes_only_if_it_names_a_connection_or_the_cluster(filters, reply, closed):
     cluster = Connected()
     killer, others = cluster.login(0), [cluster.login(at) for at in range(3)]
-    assert killer("CLIENT KILL " + filters.format(id=others[1].session.id, address=others[1].session.address)) == reply
-    assert [each.session.closing for each in others] == closed
+    assert (
+        killer(
+            "CLIENT KILL "
+            + filters.format(id=others[1].session.client.id, address=others[1].session.client.transport.address)
+        )
+        == reply
+    )
+    assert [each.session.client.transport.closing for each in others] == closed
 
 
 def test_a_client_of_another_node_is_unblocked():
     cluster = Connected()
     waiter = cluster.login(1).start(says("BLPOP k 0"))
-    cluster.until(lambda: waiter.session.is_blocked)
-    assert cluster.login(0)(f"CLIENT UNBLOCK {waiter.session.id} ERROR") == 1
+    cluster.until(lambda: waiter.session.client.replies.is_blocked)
+    assert cluster.login(0)(f"CLIENT UNBLOCK {waiter.session.client.id} ERROR") == 1
     assert cluster.finish([waiter])[-1].reply.startswith("-UNBLOCKED")
 
 
@@ -89,7 +92,7 @@ def test_a_silent_node_delays_a_command_by_one_request_timeout():
     asker, heard, silent = (cluster.login(at, "CLIENT SETNAME a") for at in range(3))
     cluster.frozen.add(silent.node.id)
     began_ms = cluster.now_ms
-    assert asker(f"CLIENT KILL ID {silent.session.id}").startswith("-UNKNOWN")
+    assert asker(f"CLIENT KILL ID {silent.session.client.id}").startswith("-UNKNOWN")
     assert ids_in(asker("CLIENT LIST")) == ids_of(asker, heard)
     assert cluster.now_ms - began_ms < 2.1 * asker.node.config.request_timeout_ms
 
@@ -98,5 +101,5 @@ def test_an_application_sees_no_admin_on_another_node():
     cluster = Connected(has_admins=True)
     app, other, admin = cluster.login(0), cluster.login(1), cluster.login(1, "CLIENT SETNAME a", is_admin=True)
     assert ids_in(app("CLIENT LIST SCOPE cluster")) == ids_of(app, other)
-    assert app(f"CLIENT KILL ID {admin.session.id}") == 0
-    assert cluster.login(2, is_admin=True)(f"CLIENT KILL ID {admin.session.id}") == 1
+    assert app(f"CLIENT KILL ID {admin.session.client.id}") == 0
+    assert cluster.login(2, is_admin=True)(f"CLIENT KILL ID {admin.session.client.id}") == 1

@@ -165,8 +165,7 @@ def test_wait_counts_a_copy_to_another_database_by_its_reply() -> None:
     connection = Connection(FakeNode())
     connection.run("SET", "a", "1")
     connection.run("COPY", "a", "a", "DB", "3")
-    assert list(connection.session.written) == [b"a"], "what was written here"
-    assert connection.session.wrote_elsewhere
+    assert list(connection.session.client.written.keys) == [b"a"], "what was written here"
     assert connection.run("WAIT", "2", "0") == b":1\r\n"
 
 

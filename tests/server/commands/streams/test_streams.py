@@ -184,7 +184,7 @@ def test_concurrent_heads_in_one_delta_become_one_row():
 
 def blocked(cluster, node, line):
     client = cluster.client(node).start(says(line))
-    cluster.until(lambda: client.session.is_blocked)
+    cluster.until(lambda: client.session.client.replies.is_blocked)
     rest(cluster, 20)
     return client
 
@@ -199,7 +199,7 @@ def test_an_entry_wakes_all_readers_and_one_consumer_of_each_group_in_their_orde
         blocked(cluster, node, f"XREADGROUP GROUP g {node.name} BLOCK 0 STREAMS k >") for node in cluster.nodes
     ]
     asking = cluster.client(cluster.nodes[0])
-    asking.session.clients.sessions |= {100: readers[0].session, 101: readers[-1].session}
+    asking.session.client.clients.sessions |= {100: readers[0].session.client, 101: readers[-1].session.client}
     assert "total_blocking_keys:2\r\ntotal_blocking_keys_on_nokey:1" in asking("INFO clients")
     began_ms = cluster.now_ms
     for number, consumer in enumerate(consumers, 2):

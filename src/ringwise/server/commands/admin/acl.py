@@ -35,7 +35,7 @@ Changes: TypeAlias = Mapping[bytes, Account | None]  # by name. None removes the
 
 
 def whoami(call: Call) -> None:
-    call.answer(call.client.rights.name)
+    call.answer(call.client.login.rights.name)
 
 
 def _all_rights(document: Document) -> list[Rights]:
@@ -132,8 +132,12 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
     except ChangeRefused as refusal:
         raise Refused(refusal.reason) from None
     made.clear()
-    if changed is not None and not client.has_admin_password and rights_of(changed, client.rights.name) is None:
-        client.closing = True  # after this reply
+    if (
+        changed is not None
+        and not client.login.has_admin_password
+        and rights_of(changed, client.login.rights.name) is None
+    ):
+        client.transport.close_when_answered()
     call.hold_back_others()
     wait(partial(call.node.change_buckets, following))
 

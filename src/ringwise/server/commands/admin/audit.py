@@ -58,9 +58,11 @@ def without_secrets(line: Request) -> Request:
 class _AuditedCall(Call):
     def log(self, event: str, **more: str) -> None:
         words = [printable(word) for word in without_secrets(self.arguments)[:WORDS_MAX]]
-        user, command = printable(self.client.rights.name), " ".join(words)
+        user, command = printable(self.client.login.rights.name), " ".join(words)
         bucket = {"bucket": self.node.bucket.label} if self.command.name == "flushdb" else {}
-        self.client.clients.audit(event, user=user, client=self.client.address, command=command, **bucket, **more)
+        self.client.clients.audit(
+            event, user=user, client=self.client.transport.address, command=command, **bucket, **more
+        )
 
     def replied(self, index: int, reply: bytes) -> None:
         if reply[:1] == b"-":

@@ -78,7 +78,7 @@ def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
 
 
 def _visible(call: Call, document: Document) -> list[BucketRules]:
-    return [rules for rules in document.all_buckets() if call.client.rights.uses_bucket(rules.label)]
+    return [rules for rules in document.all_buckets() if call.client.login.rights.uses_bucket(rules.label)]
 
 
 def _usage(call: Call) -> Value:

@@ -32,7 +32,7 @@ def unless_hidden(command: Command) -> Command:
     served, unserved = CommandTable(command.subcommands), SUBCOMMANDS.get(command.name, {})
 
     def run(call: Call) -> None:
-        if call.client.sees_cluster or call.client.name == ADMIN_CLIENT_NAME:
+        if call.client.sees_cluster or call.client.profile.name == ADMIN_CLIENT_NAME:
             command.handler(call)
             return
         if command.subcommands and call.arguments[1].lower().decode("ascii", "replace") not in unserved:
@@ -67,7 +67,7 @@ def slot_map(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], 
     reply = cached(describe)
 
     def run(call: Call) -> None:
-        if call.client.name != ADMIN_CLIENT_NAME:
+        if call.client.profile.name != ADMIN_CLIENT_NAME:
             call.client.clients.map_of(call.node).name_primaries(call.node)
         reply(call)
 
@@ -145,9 +145,9 @@ def nodes(call: Call) -> None:
     Lettuce takes these lines as its map. It scans every node in them, and keeps commands waiting for a dead one for as long as
     it is there. So it gets only the primaries. StackExchange.Redis takes any such lines as a sign of cluster mode.
     """
-    if call.client.mode == "standalone" and call.client.library_name.startswith("SE.Redis"):
+    if call.client.mode == "standalone" and call.client.profile.library_name.startswith("SE.Redis"):
         raise CommandError(DISABLED)
-    (_primary_nodes if call.client.library_name.startswith("Lettuce") else _all_nodes)(call)
+    (_primary_nodes if call.client.profile.library_name.startswith("Lettuce") else _all_nodes)(call)
 
 
 @slot_map

@@ -15,7 +15,7 @@ SHOWN = 10
 
 @planned
 def rw_hot(call: Call, count: Annotated[int, integer(NOT_AN_INTEGER, 1)] = SHOWN, *_others: bytes) -> Value:
-    most_used = call.client.clients.hot_keys.most_used(count, call.node.now.wall_ms, call.client.rights.buckets)
+    most_used = call.client.clients.hot_keys.most_used(count, call.node.now.wall_ms, call.client.login.rights.buckets)
     return [
         {
             "bucket": hot.use.bucket,

@@ -33,14 +33,16 @@ def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request
         node = selected_after(node, request)
         if words := _without_passwords(table, request):
             database = node.bucket.label if node.bucket.rules.is_numbered else node.bucket.number
-            lines.append(f"+{sender.now.wall_ms / 1000:.6f} [{database} {sender.address}] {_quoted(words)}\r\n")
+            lines.append(
+                f"+{sender.now.wall_ms / 1000:.6f} [{database} {sender.transport.address}] {_quoted(words)}\r\n"
+            )
     message = "".join(lines).encode()
     for client in list(sender.clients.monitors.values()):
-        if not client.is_admin or client.rights.denial(table.commands["monitor"], [b"MONITOR"], "0"):
+        if not client.login.is_admin or client.login.rights.denial(table.commands["monitor"], [b"MONITOR"], "0"):
             client.set_monitoring(False)
-            client.kill()
+            client.transport.kill()
         elif message and client is not sender:
-            client.push(message)
+            client.replies.push(message)
 
 
 def _without_passwords(table: CommandTable, request: Request) -> Request:

@@ -83,10 +83,9 @@ def role(call: Call) -> None:
     later, for one more connection of a pool, it is told master, and asks again.
     """
     client = call.client
-    if client.on_cluster_port and _host_of(client) in _seekers(client) and _may_be_ruby(client):
-        # It is in no cluster mode, so it must get no MOVED, and all keys in a scan.
-        client.on_cluster_port, client.came_for_replica = False, True
-    if client.came_for_replica:
+    if client.profile.on_cluster_port and _host_of(client) in _seekers(client) and _may_be_ruby(client):
+        client.profile.note_came_for_replica()
+    if client.profile.came_for_replica:
         call.answer(["slave", call.node.member.public_host, call.node.member.port, "connected", 0])
     else:
         call.answer(["master", 0, []])
@@ -101,12 +100,12 @@ def _seekers(client: Client) -> dict[str, float]:
 
 
 def _host_of(client: Client) -> str:
-    return client.address.rpartition(":")[0]
+    return client.transport.address.rpartition(":")[0]
 
 
 def _may_be_ruby(client: Client) -> bool:
     """Unlike most libraries, redis-rb and redis-client need not tell their names."""
-    return not client.library_name or client.library_name.startswith(("redis-rb", "redis-client"))
+    return not client.profile.library_name or client.profile.library_name.startswith(("redis-rb", "redis-client"))
 
 
 @planned

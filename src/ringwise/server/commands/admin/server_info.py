@@ -207,9 +207,9 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
     if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) != settings[KEY_EVENTS]:
         call.hold_back_others()
         wait(partial(call.node.change_buckets, partial(with_key_events, setting=changes[KEY_EVENTS])))
-    call.client.clients.encodings |= {name: value for name, value in changes.items() if name in ENCODING_SETTINGS}
+    call.client.clients.encodings.update({name: value for name, value in changes.items() if name in ENCODING_SETTINGS})
     if "rw.multi" in changes:
-        call.client.clients.multi = changes["rw.multi"] == "yes"
+        call.client.clients.switch_multi(changes["rw.multi"] == "yes")
     slow_log = call.client.clients.slow_log
     slow_log.slower_than_us = int(changes.get("slowlog-log-slower-than", slow_log.slower_than_us))
     if length := changes.get("slowlog-max-len"):
@@ -299,7 +299,7 @@ KEYSPACE_MS = 100.0  # that INFO waits for an estimate of keys
 
 def info(call: Call) -> None:
     """Sections as in Redis, with the fields that apply here and those that clients rely on."""
-    is_greeting, call.client.has_had_info = len(call.arguments) == 1 and not call.client.has_had_info, True
+    is_greeting = call.client.profile.note_info() and len(call.arguments) == 1
     if is_greeting and (text := call.client.clients.info_cache.get(_variant(call), call.node.now.now_ms)):
         call.answer(Verbatim(text))
         return
@@ -314,7 +314,7 @@ def info(call: Call) -> None:
         nonlocal answered
         if not answered:
             answered = True
-            call.client.guarded(partial(_answer_info, call, is_greeting))(names)
+            call.client.transport.guarded(partial(_answer_info, call, is_greeting))(names)
 
     call.node.key_counts.update(answer)
     if not answered:  # with a silent owner, INFO answers with the previous count
@@ -323,12 +323,12 @@ def info(call: Call) -> None:
 
 def _variant(call: Call) -> Hashable:
     client = call.client
-    buckets = None if client.rights.buckets is None else tuple(client.rights.buckets)
+    buckets = None if client.login.rights.buckets is None else tuple(client.login.rights.buckets)
     return (
         call.node.topology.epoch,
         buckets,
         client.mode,
-        client.on_cluster_port,
+        client.profile.on_cluster_port,
         _offers_cluster_mode(call),
     )
 
@@ -362,12 +362,14 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
-    nodes = max(1, len(call.node.topology.members)) if call.client.on_cluster_port else 1
+    nodes = max(1, len(call.node.topology.members)) if call.client.profile.on_cluster_port else 1
     document, buckets = call.node.topology.document, call.node.key_counts.buckets
     return {
         f"db{rules.label}": f"keys={counted.keys // nodes},expires={counted.expires // nodes},avg_ttl={counted.ttl_ms}"
         for rules in (document.all_buckets() if document is not None else ())
-        if rules.is_numbered and call.client.rights.uses_bucket(rules.label) and (counted := buckets.get(rules.number))
+        if rules.is_numbered
+        and call.client.login.rights.uses_bucket(rules.label)
+        and (counted := buckets.get(rules.number))
     }
 
 
@@ -394,7 +396,7 @@ def _backups(call: Call) -> dict[str, object]:
 
 
 def _hot_keys(call: Call) -> dict[str, object]:
-    hottest = call.client.clients.hot_keys.most_used(NAMED_MAX, call.node.now.wall_ms, call.client.rights.buckets)
+    hottest = call.client.clients.hot_keys.most_used(NAMED_MAX, call.node.now.wall_ms, call.client.login.rights.buckets)
     fields: dict[str, object] = {"hottest_key_percent": f"{100 * hottest[0].share:.1f}" if hottest else "0.0"}
     for rank, hot in enumerate(hottest):
         if hot.is_named:
@@ -408,8 +410,8 @@ def _blocking_keys(call: Call) -> dict[str, int]:
     awaited = {
         (each.node.bucket.number, key, is_for_group(role))
         for each in call.client.clients.sessions.values()
-        if each.blocked is not None and each.is_blocked
-        for key, role in zip(each.blocked.keys, each.blocked.roles(), strict=True)
+        if each.replies.blocked is not None and each.replies.is_blocked
+        for key, role in zip(each.replies.blocked.keys, each.replies.blocked.roles(), strict=True)
     }
     return {
         "total_blocking_keys": len({each[:2] for each in awaited}),
@@ -420,7 +422,9 @@ def _blocking_keys(call: Call) -> dict[str, int]:
 def _offers_cluster_mode(call: Call) -> bool:
     """A tool that detects cluster mode connects anew without its SELECT, and would then show the keys of another bucket."""
     client = call.client
-    return client.on_cluster_port or (client.sees_cluster and call.node.bucket.label == client.rights.first_bucket)
+    return client.profile.on_cluster_port or (
+        client.sees_cluster and call.node.bucket.label == client.login.rights.first_bucket
+    )
 
 
 def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
@@ -448,7 +452,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
         "clients": lambda: {
             "connected_clients": len(clients.sessions),
             "maxclients": clients.connections_max,
-            "blocked_clients": sum(each.is_blocked for each in clients.sessions.values()),
+            "blocked_clients": sum(each.replies.is_blocked for each in clients.sessions.values()),
             "tracking_clients": len(node.tracking.trackers),
             **_blocking_keys(call),
         },
@@ -463,7 +467,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             **{
                 f"bucket_{rules.label}": f"keys={keys},bytes={size},max_bytes={rules.max_mb << 20}"
                 for rules, keys, size in usage().memory_buckets
-                if call.client.rights.uses_bucket(rules.label)
+                if call.client.login.rights.uses_bucket(rules.label)
             },
         },
         "persistence": lambda: {

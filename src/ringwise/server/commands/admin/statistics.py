@@ -71,9 +71,8 @@ def sections(call: Call) -> Sections:
 
 
 def reset(call: Call) -> None:
-    """CONFIG RESETSTAT. The counters go on, for the metrics."""
-    call.client.clients.counted_from = counters(call)
-    call.client.clients.durations.buckets.clear()
+    """CONFIG RESETSTAT."""
+    call.client.clients.reset_statistics(counters(call))
     call.reply(OK)
 
 
@@ -83,18 +82,18 @@ _Count: TypeAlias = Annotated[int, integer("ERR count should be greater than or 
 @planned
 def slowlog_get(call: Call, _name: bytes, count: _Count = _SHOWN) -> Value:
     entries = islice(
-        call.client.clients.slow_log.shown(call.client.is_admin, call.client.visible_user),
+        call.client.clients.slow_log.shown(call.client.login.is_admin, call.client.login.visible_user),
         count if count >= 0 else None,
     )
     return [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
 
 
 def slowlog_len(call: Call) -> None:
-    call.answer(len(call.client.clients.slow_log.shown(call.client.is_admin, call.client.visible_user)))
+    call.answer(len(call.client.clients.slow_log.shown(call.client.login.is_admin, call.client.login.visible_user)))
 
 
 def slowlog_reset(call: Call) -> None:
-    call.client.clients.slow_log.clear(call.client.is_admin)
+    call.client.clients.slow_log.clear(call.client.login.is_admin)
     call.reply(OK)
 
 

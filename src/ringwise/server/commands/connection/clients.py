@@ -49,11 +49,12 @@ def _act(wanted: Connections, visible: Iterable[Client], own: Client | None = No
     if wanted.action == KILL:
         for each in matching:
             if each is own:
-                each.closing = True
+                each.transport.close_when_answered()
             else:
-                each.kill()
+                each.transport.kill()
         return len(matching), ""
-    blocked = [each.blocked for each in matching if each.blocked and wanted.action in (UNBLOCK, UNBLOCK_WITH_ERROR)]
+    commands = (each.replies.blocked for each in matching)
+    blocked = [command for command in commands if command and wanted.action in (UNBLOCK, UNBLOCK_WITH_ERROR)]
     for command in blocked:
         command.end(_UNBLOCKED if wanted.action == UNBLOCK_WITH_ERROR else b"")
     return len(blocked), ""
@@ -61,17 +62,17 @@ def _act(wanted: Connections, visible: Iterable[Client], own: Client | None = No
 
 def _is_of(client: Client, user: bytes) -> bool:
     """The admin password is one of the default user, too."""
-    return user == client.rights.name or (user == DEFAULT_USER and client.has_admin_password)
+    return user == client.login.rights.name or (user == DEFAULT_USER and client.login.has_admin_password)
 
 
 def _matches(wanted: Connections, client: Client) -> bool:
     return (
-        all(each == client.address for each in wanted.addresses)
-        and all(each == client.local_address for each in wanted.local_addresses)
-        and all(each == ("pubsub" if client.topics else "normal") for each in wanted.types)
-        and (wanted.age_ms is None or client.now.wall_ms - client.connected_ms >= wanted.age_ms)
+        all(each == client.transport.address for each in wanted.addresses)
+        and all(each == client.transport.local_address for each in wanted.local_addresses)
+        and all(each == ("pubsub" if client.subscriber.topics else "normal") for each in wanted.types)
+        and (wanted.age_ms is None or client.now.wall_ms - client.activity.connected_ms >= wanted.age_ms)
         and all(_is_of(client, each) for each in wanted.users)
-        and (bool(client.name) or not wanted.only_named)
+        and (bool(client.profile.name) or not wanted.only_named)
     )
 
 
@@ -81,8 +82,8 @@ def _matches(wanted: Connections, client: Client) -> bool:
 def _ask_others(call: Call, wanted: Connections) -> tuple[list[ClientsReply], bool]:
     """Returns the answers, and whether some are missing."""
     client = call.client
-    wanted = replace(wanted, for_admin=client.is_admin and client.clients.is_admin_password is not None)
-    if (user := client.visible_user) is not None:
+    wanted = replace(wanted, for_admin=client.login.is_admin and client.clients.is_admin_password is not None)
+    if (user := client.login.visible_user) is not None:
         wanted = replace(wanted, users=[*wanted.users, user])
     call.hold_back_others()
     answers, is_partial = wait(lambda done: call.node.member_clients.ask(wanted, lambda *both: done(both)))
@@ -93,7 +94,7 @@ _scope = choice("ERR SCOPE is NODE or CLUSTER", NODE=NODE, CLUSTER=CLUSTER)
 
 
 def _usual_scope(call: Call) -> bytes:
-    return NODE if call.client.on_cluster_port else b""
+    return NODE if call.client.profile.on_cluster_port else b""
 
 
 def _type(_call: Call, text: bytes) -> str:

@@ -33,7 +33,7 @@ NO_LOGIN = (b"", b"")
 def ping(call: Call) -> None:
     if len(call.arguments) > 2:
         raise CommandError(wrong_arity("ping"))
-    if call.client.is_listening:
+    if call.client.subscriber.is_listening:
         call.answer([b"pong", b"".join(call.arguments[1:])])
     else:
         call.answer(call.arguments[1] if len(call.arguments) == 2 else Simple("PONG"))
@@ -44,7 +44,7 @@ def echo(call: Call) -> None:
 
 
 def quit_(call: Call) -> None:
-    call.client.closing = True
+    call.client.transport.close_when_answered()
     call.reply(OK)
 
 
@@ -67,22 +67,22 @@ def _log_in(call: Call, user: bytes, password: bytes) -> None:
     if call.is_queued and (document := call.node.topology.document) is not None and document.users:
         raise CommandError("ERR AUTH inside MULTI is not allowed")  # its commands were judged for the present user
     call.hold_back_others()
-    client.logs_in = True
-    outcome = wait(partial(log_in, call.node, clients, user, password, client.address))
-    client.logs_in = False
+    client.login.set_checking(True)
+    outcome = wait(partial(log_in, call.node, clients, user, password, client.transport.address))
+    client.login.set_checking(False)
     if isinstance(outcome, str) and outcome.startswith("WRONGPASS "):
         clients.denials.add(AUTH, TOP_LEVEL, call.arguments[0].upper(), user, client.describe(), client.now.wall_ms)
     if isinstance(outcome, str):
         raise CommandError(outcome)
-    has_place = clients.is_admin_password is None or outcome is OF_ADMIN or client.authenticated
-    if not has_place and clients.logged_in >= clients.connections_max:
+    has_room = clients.is_admin_password is None or outcome is OF_ADMIN or client.login.authenticated
+    if not has_room and clients.logged_in >= clients.connections_max:
         raise CommandError(client.turn_away())
     client.authenticate(outcome)
 
 
 def readonly(call: Call, reads_replicas: bool) -> None:
-    """Every node takes reads and writes, so this matters only for MOVED (cluster_session.py)."""
-    call.client.reads_replicas = reads_replicas
+    """Every node takes reads and writes, so this matters only for MOVED (connection/redirector.py)."""
+    call.client.profile.set_reads_replicas(reads_replicas)
     call.reply(OK)
 
 
@@ -106,9 +106,10 @@ def hello(call: Call, version: bytes | None = None, *words: bytes) -> Value:
     options = _HelloOptions.of(call, words)
     if options.auth is not NO_LOGIN:
         _log_in(call, *options.auth)
-    elif not client.authenticated:
+    elif not client.login.authenticated:
         raise CommandError(client.refusal_before_login(HELLO_NEEDS_AUTH))
-    client.name = client.name if options.setname is None else options.setname
+    if options.setname is not None:
+        client.profile.set_name(options.setname)
     client.set_protocol(protocol)
     return {
         "server": "redis",
@@ -135,11 +136,11 @@ def client_id(call: Call) -> None:
 
 
 def client_getname(call: Call) -> None:
-    call.answer(call.client.name or None)
+    call.answer(call.client.profile.name or None)
 
 
 def client_setname(call: Call) -> None:
-    call.client.name = checked_name(call.arguments[2])
+    call.client.profile.set_name(checked_name(call.arguments[2]))
     call.reply(OK)
 
 
@@ -150,7 +151,7 @@ def client_setinfo(call: Call) -> None:
     text = call.arguments[3]
     if len(text) > NAME_BYTES_MAX or not all(0x21 <= byte <= 0x7E for byte in text):
         raise CommandError(f"ERR {option.decode()} cannot contain spaces, newlines or special characters.")
-    call.client.library[option.decode()] = text.decode("ascii")
+    call.client.profile.library[option.decode()] = text.decode("ascii")
     call.reply(OK)
 
 
@@ -172,7 +173,7 @@ def client_reply(call: Call) -> None:
         raise CommandError(SYNTAX)
     if how != b"ON" and call.order is not client.order:
         raise CommandError("ERR CLIENT REPLY OFF and SKIP are not served inside a MULTI")
-    client.unanswered = 0 if how == b"ON" else inf if how == b"OFF" else max(1, client.unanswered)
+    client.replies.mute(0 if how == b"ON" else inf if how == b"OFF" else max(1, client.replies.muted))
     call.reply(OK if how == b"ON" else b"")
 
 
@@ -206,6 +207,6 @@ def rw_dev(call: Call) -> None:
             direction = named.decode().lower()
         case _:
             raise CommandError("ERR RW.DEV takes PARTITION [BOTH | IN | OUT] or HEAL")
-    call.client.clients.cut_off = direction
+    call.client.clients.note_partition(direction)
     partition(direction)
     call.reply(OK)

@@ -10,6 +10,7 @@ from typing import Annotated
 from ringwise.core.errors import Refused
 from ringwise.core.fibers import wait
 from ringwise.server.connection.clients import Client
+from ringwise.server.connection.subscriber import Subscriber
 from ringwise.server.connection.tracker import Tracker
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.call import Call
@@ -38,16 +39,14 @@ def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF
         client.stop_tracking()
         return DONE
     _refuse_in_transaction(call)
-    target, tracker = _target_of(client, options.redirect), client.tracker or Tracker(client, options.bcast)
+    target = _target_of(client, options.redirect)
+    tracker = client.tracker or Tracker(client.node, client.subscriber, options.bcast)
     _check_modes(tracker, options)
     wanted = options.prefix or ([b""] if options.bcast and not tracker.prefixes else [])
     added = [each for each in dict.fromkeys(wanted) if each not in tracker.prefixes]
     _check_prefixes(call, tracker.prefixes, added)
-    tracker.prefixes += added
-    tracker.target, tracker.has_lost_target, tracker.skips_own = target, False, options.noloop
-    tracker.is_opt_in, tracker.is_opt_out = options.optin, options.optout
-    client.tracker = tracker
-    client.choose_paths()
+    tracker.set_options(added, target, opt_in=options.optin, opt_out=options.optout, skips_own=options.noloop)
+    client.start_tracking(tracker)
     call.hold_back_others()
     wait(partial(call.node.tracking.add, tracker))
     return DONE
@@ -59,13 +58,13 @@ def _refuse_in_transaction(call: Call) -> None:
         raise Refused(f"CLIENT {printable(call.arguments[1].upper())} has no effect inside MULTI; send it before")
 
 
-def _target_of(client: Client, ids: Sequence[int]) -> Client | None:
+def _target_of(client: Client, ids: Sequence[int]) -> Subscriber | None:
     if len(ids) > 1:
         raise Refused("A client can only redirect to a single other client")
     target = client.visible_clients().get(ids[0]) if ids else None
     if ids and target is None:
         raise Refused("The client ID you want redirect to does not exist; it has to be connected to the same node")
-    return target
+    return None if target is None else target.subscriber
 
 
 def _check_modes(tracker: Tracker, options: _TrackingOptions) -> None:
@@ -106,7 +105,7 @@ def caching(call: Call) -> None:
     if not (tracker.is_opt_in if word == b"YES" else tracker.is_opt_out):
         mode = "OPTIN" if word == b"YES" else "OPTOUT"
         raise Refused(f"CLIENT CACHING {word.decode()} is only valid when tracking is enabled in {mode} mode.")
-    tracker.set_asked(True)
+    call.client.set_caching(True)
     call.reply(OK)
 
 

@@ -31,9 +31,10 @@ def wait(call: Call) -> None:
     if timeout_ms < 0:
         raise CommandError("ERR timeout is negative")
     client, topology = call.client, call.node.topology
-    written = client.written
+    written = client.written.keys
+    elsewhere = client.written.take_elsewhere()
     keys = list(dict.fromkeys(filter(None, written)))
-    if not (written or client.wrote_elsewhere):
+    if not (written or elsewhere):
         others = members_up(call.node) - {call.node.id}
         copies = len(topology.owners[call.node.bucket.slots.start])
         call.answer(min(len(others), max(0, copies - 1)))
@@ -41,10 +42,11 @@ def wait(call: Call) -> None:
     numbers = {topology.owner_set[call.node.bucket.slot_of(key)] for key in keys or [b""]}
     copies = min(len(topology.sets[number].owners) for number in numbers)
     counts = [
-        topology.in_scope(number, each.write_scope).needed(each.w) for each in client.write_levels for number in numbers
+        topology.in_scope(number, each.write_scope).needed(each.w)
+        for each in client.written.levels
+        for number in numbers
     ]
     w = max(1, min(counts, default=1))
-    elsewhere, client.wrote_elsewhere = client.wrote_elsewhere, False
     if asked < w or copies <= w or elsewhere:
         call.answer(min(w, copies) - 1)
         return
@@ -72,9 +74,7 @@ def wait(call: Call) -> None:
             return
         reached = [each.acknowledged for each in gather.failures.values() if isinstance(each, QuorumNotReached)]
         if not gather.failures:
-            written.clear()
-            written.append(keys[-1])
-            client.write_levels[:] = [client.level]
+            client.written.note_confirmed(keys[-1], client.level)
             answer(r - 1)
         elif len(reached) == len(gather.failures) and max(w, copies - w) < min(reached) < r:
             confirm(min(reached))  # fewer owners are up than WAIT asks for: check those

@@ -33,17 +33,17 @@ def dbsize(call: Call) -> Value:
 def _scanned_slots(call: Call) -> int:
     """Returns the slots that the client may expect from this node. In doubt, these are all: a scan must not miss a key."""
     client, node = call.client, call.node
-    if not client.on_cluster_port or _may_be_python_client(call):
+    if not client.profile.on_cluster_port or _may_be_python_client(call):
         return EVERY_SLOT
     cluster = client.clients.map_of(node)
     # ioredis forgets a node whose connection breaks. So a member that was down since this client connected does not count.
     relies_on_elder = any(
-        node.linked_since.get(member, 0) <= client.connected_ms for member in cluster.listers_before(node.id)
+        node.linked_since.get(member, 0) <= client.activity.connected_ms for member in cluster.listers_before(node.id)
     )
     if node.id not in cluster.members or (cluster.elders(node.id) and not relies_on_elder):
         return EVERY_SLOT
     # Without redirects, a client never learns that its map is old. So it gets all slots that were ever named.
-    since_ms = 0 if client.clients.next_sample_ms == inf else client.connected_ms
+    since_ms = 0 if client.clients.next_sample_ms == inf else client.activity.connected_ms
     return cluster.slots_by_primary.get(node.id, 0) | node.named_slots.listed(since_ms)
 
 
@@ -52,9 +52,9 @@ def _may_be_python_client(call: Call) -> bool:
 
     Their connections send no greeting, but they always put COUNT first. Other libraries mostly give their name, or MATCH first.
     """
-    return not call.client.library_name and call.arguments[2:3] == [b"COUNT"]
+    return not call.client.profile.library_name and call.arguments[2:3] == [b"COUNT"]
 
 
 def _lists_keys(call: Call) -> bool:
     client = call.client
-    return not (client.on_cluster_port and client.clients.map_of(call.node).listers_before(call.node.id))
+    return not (client.profile.on_cluster_port and client.clients.map_of(call.node).listers_before(call.node.id))

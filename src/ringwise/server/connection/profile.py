@@ -1,0 +1,70 @@
+"""What a client has told about itself, and what it has done last. CLIENT LIST shows both."""
+
+from __future__ import annotations
+
+from ringwise.core.turn_clock import TurnClock
+
+ARGUMENT_SHOWN = 256  # So many bytes of the last argument are kept. Longer ones would fill the memory.
+
+
+class Profile:
+    """Has the names of a client, and the part that it plays in cluster mode."""
+
+    __slots__ = ("_has_had_info", "came_for_replica", "library", "name", "on_cluster_port", "reads_replicas")
+
+    def __init__(self, on_cluster_port: bool) -> None:
+        self.name = b""
+        self.library: dict[str, str] = {}  # CLIENT SETINFO has given these.
+        self.on_cluster_port = on_cluster_port
+        self.reads_replicas = False  # It has sent READONLY.
+        self.came_for_replica = False
+        self._has_had_info = False
+
+    def reset(self) -> None:
+        self.name = b""
+        self.reads_replicas = False
+
+    @property
+    def library_name(self) -> str:
+        """Returns the name of the client's library, or "" if it has not said."""
+        return self.library.get("lib-name", "")
+
+    def set_name(self, name: bytes) -> None:
+        self.name = name
+
+    def set_reads_replicas(self, reads_replicas: bool) -> None:
+        self.reads_replicas = reads_replicas
+
+    def note_came_for_replica(self) -> None:
+        """Notes that the client is in no cluster mode, although it uses that port. It gets no MOVED, and all keys in a scan."""
+        self.on_cluster_port = False
+        self.came_for_replica = True
+
+    def note_info(self) -> bool:
+        """Notes an INFO command, and returns whether it is the first one."""
+        is_first = not self._has_had_info
+        self._has_had_info = True
+        return is_first
+
+
+class Activity:
+    """Remembers the last command of a connection. Its times are those of the wall clock."""
+
+    __slots__ = ("_now", "active_ms", "connected_ms", "last_argument", "last_command")
+
+    def __init__(self, now: TurnClock) -> None:
+        self._now = now
+        self.connected_ms = self.active_ms = now.wall_ms
+        self.last_command = b""
+        self.last_argument = b""  # This is the first argument of that command, which is mostly its key.
+
+    def note(self, command: bytes, argument: bytes) -> None:
+        """Notes the last command of a batch."""
+        # hot path
+        self.active_ms = self._now.wall_ms
+        self.last_command = command
+        self.last_argument = argument
+
+    def note_command(self, command: bytes) -> None:
+        """Notes the name of a command before it runs, for what that command shows or logs."""
+        self.last_command = command

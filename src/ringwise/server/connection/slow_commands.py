@@ -1,0 +1,40 @@
+"""Finds the command of a batch that was slow, and enters it into the slow log (monitoring/slow_log.py)."""
+
+from __future__ import annotations
+
+from ringwise.server.commands.admin.audit import without_secrets
+from ringwise.server.connection.clients import Client
+from ringwise.server.connection.reply_queue import Batch
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.transactions.multi import QUEUED
+
+
+def log_slow_batch(client: Client, table: CommandTable, batch: Batch) -> None:
+    """Logs the first command without a written reply in a slow batch. The others have waited for that command."""
+    if not batch.requests:
+        return
+    replies = batch.replies
+    index = next((at for at, reply in enumerate(replies) if reply != b""), None)
+    if index is not None and replies[index + 1 : index + 2] == [QUEUED]:  # They have waited for their EXEC.
+        index = next((at for at in range(index + 1, len(replies)) if replies[at] != QUEUED), index)
+    if index is not None and replies[index] is not None:
+        log_slow_command(client, table, batch, index)
+
+
+def log_slow_command(client: Client, table: CommandTable, batch: Batch, index: int) -> None:
+    """Logs the command of this slot in a slow batch, unless it is meant to wait."""
+    arguments = batch.requests[index]
+    command = table.find(arguments[0])
+    if command is None or "blocking" in command.flags or command.name == "wait":
+        return
+    inner = table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
+    may_have_password = inner is None or "no_auth" in inner.flags
+    shown = [arguments[0], b"(redacted)"] if may_have_password else without_secrets(arguments)
+    clients, login = client.clients, client.login
+    try:
+        keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
+        is_private = clients.is_admin_password is not None and (login.was_admin or client.may_be_admin)
+        who = client.transport.address, client.profile.name, login.rights.name
+        clients.slow_log.add(client.node, shown, keys, batch.began_ms, *who, is_private=is_private)
+    except Exception as mistake:  # At the end of a turn, it would stop the node.
+        client.transport.crash(mistake)
