@@ -4,17 +4,18 @@ import pytest
 from msgspec import msgpack
 from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, SLOT
-from tests.core.replacing import LIVE
+from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene
 
-from ringwise.core.consistency import QUORUM
+from ringwise.core.consistency import LINEARIZABLE, QUORUM
 from ringwise.core.data.collections import collection_sync, reconciliation
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.merging import versions
-from ringwise.core.errors import Overloaded, RecordDamaged, Refused
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.errors import Abandoned, Overloaded, RecordDamaged, Refused
 from ringwise.core.local.locked_groups import lock_name
-from ringwise.core.peers.messages import WATCH, EndLock, GroupLock, PartRequest, TakeLock
+from ringwise.core.peers.messages import WATCH, EndLock, GroupLock, PartRequest, Reserve, TakeLock
 
 ROW = LIVE.row_key(KEY)
 WAITING_MAX = 10_000
@@ -67,6 +68,8 @@ def test_only_so_many_steps_wait_for_a_key(scene, is_locked):
     for index in range(WAITING_MAX + 1):
         scene.node("a").update(KEY, "increment", (b"1",), QUORUM, heard, index)
     assert {index: type(error) for index, (_, error) in heard.outcomes.items()} == {WAITING_MAX: Overloaded}
+    if is_locked:
+        assert play(scene, "tick 0", "b> GET k") == ["b< nil"]
 
 
 @pytest.mark.parametrize(("count", "size", "writes"), [(200, 1, 1), (300, 1, 2), (3, 50_000, 2), (2, 200_000, 2)])
@@ -81,6 +84,17 @@ def test_a_lease_takes_a_limited_number_of_steps_and_bytes(scene, count, size, w
     assert play(scene, "trace", "b> SCARD k") == [f"b< {count}"]
 
 
+def test_an_abandoned_step_leaves_the_queue_at_the_usual_deadline(scene):
+    """R22: others that wait for a holder get one more request timeout."""
+    play(scene, "a> INCR k", "unload a", "a> INCR k")
+    heard = Heard()
+    scene.node("c").update(KEY, "increment", (b"1",), QUORUM, heard, 0)
+    heard.is_abandoned = lambda _index: True
+    assert play(scene, "c> INCR k", "tick 1100") == [] and not heard.outcomes
+    assert play(scene, "tick 100") == [] and type(heard.outcomes[0][1]) is Abandoned
+    assert play(scene, "load a") == ["a< 2", "c< 3"]
+
+
 # -- locks of transactions, and scripts that list keys
 
 
@@ -91,10 +105,10 @@ def test_a_step_waits_for_a_lock_and_a_read_does_not(scene):
 
 
 def test_a_lock_waits_only_for_the_steps_from_before_it(scene):
-    play(scene, "hold b>a", "a> INCR k", "trace LockStands")
+    play(scene, "hold a>b", "b> INCR k", "trace LockStands")
     request = TakeLock(1, b"decision", GroupLock({lock_name(ROW)}, {lock_name(ROW)}, False))
-    tell(scene, "a", request)
-    assert sorted(play(scene, "a> INCR k", "deliver")) == ["a< 1", "a>c LockStands"]
+    tell(scene, "b", request)
+    assert sorted(play(scene, "b> INCR k", "deliver")) == ["b< 1", "b>c LockStands"]
 
 
 def test_a_step_that_is_late_behind_a_lock_has_no_effect(scene):
@@ -129,11 +143,57 @@ def test_a_step_that_a_transaction_may_need_is_not_kept_back(scene):
     assert play(scene, "tick 20") == ["a< 1"] and heard.outcomes[0][0] == "updated"
 
 
-def test_a_subscription_to_events_is_confirmed_after_the_steps_that_wait(scene):
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_a_subscription_to_events_is_confirmed_after_the_steps_that_wait(scene, is_locked):
     """R13: they have begun without events."""
-    play(scene, "a> CONFIG SET notify-keyspace-events EA", "tick 11000")
-    assert play(scene, "hold a>c", "c> INCR k", "a> INCR k", "a> SUBSCRIBE __keyevent@0__:del", "tick 20") == []
-    assert play(scene, "deliver", "tick 20") == ["c< 1", "a< 2", "a< [subscribe, __keyevent@0__:del, 1]"]
+    play(scene, "a> CONFIG SET notify-keyspace-events EA", "tick 11000", "drop a>c Granted")
+    epoch = scene.node("a").topology.epoch
+    if is_locked:
+        lock(scene)
+    else:
+        tell(scene, "a", Reserve(1, epoch, {ROW: SLOT}, {}, 0))
+    assert play(scene, "a> INCR k", "a> SUBSCRIBE __keyevent@0__:del", "tick 20") == []
+    assert tell(scene, "a", EndLock(b"decision") if is_locked else Reserve(2, epoch, {}, {ROW: b""}, 0)) == ["a< 1"]
+    assert play(scene, "tick 20") == ["a< [subscribe, __keyevent@0__:del, 1]"]
+
+
+# -- steps that share a lease
+
+
+@pytest.mark.parametrize("second", ["GETDEL k", "INCR {k}a"])
+def test_one_step_that_has_to_be_agreed_makes_all_of_its_lease_so(scene, second):
+    scene.do_trace("AcceptStep")
+    scene.send_in_one_turn("a", ["INCR k", second])
+    assert play(scene, "tick 0") == ["a>b AcceptStep", "a< 1", "a< 1"]
+
+
+def test_each_step_hears_that_a_fallback_node_has_counted():
+    scene, heard = Scene(4, FAST), Heard()
+    play(scene, "crash b", "crash c")
+    for index in range(2):
+        scene.node("a").update(KEY, "increment", (b"1",), QUORUM, heard, index)
+    scene.until(lambda: len(heard.outcomes) == 2)
+    assert heard.sloppy == {0, 1}
+
+
+# -- linearizable keys
+
+
+def test_only_a_condition_in_a_script_makes_its_key_linearizable(scene):
+    play(scene, "a> EVAL redis.call('SET','k','1','NX') 1 k", "a> MSET k 2 {k}a 2")
+    records = scene.node("b").store.records
+    assert is_linearizable(records[ROW]) and not is_linearizable(records[LIVE.row_key(b"{k}a")])
+
+
+@pytest.mark.parametrize(("name", "level"), [("a", QUORUM), ("d", LINEARIZABLE)])
+def test_the_outcome_of_a_step_shows_a_value_until_its_expiry_is_agreed(name, level):
+    """R7: the value does not vanish while the reply is made."""
+    scene, heard = Scene(4, FORGETFUL), Heard()
+    play(scene, "a> SET k v NX PX 100", "tick 80")
+    scene.node(name).update(KEY, "read", (), level, heard, 0)
+    scene.run()
+    _, (_, after) = heard.outcomes[0]
+    assert versions.value_of(after, scene.wall_ms + 30) == b"v"
 
 
 # -- steps that only read
@@ -165,6 +225,11 @@ def test_the_members_that_a_step_has_read_reach_w_owners(scene):
     play(scene, f"a> SADD k {members(100, 60)}", "drop a>c Write", "a> SADD k missed", "heal", "hold c>a")
     assert play(scene, "a> RW.AT w=3 SADD k missed new") == []
     assert play(scene, "deliver", "c> RW.AT one SMISMEMBER k missed new") == ["a< 1", "c< [1, 1]"]
+
+
+def test_a_step_is_answered_once_if_both_of_its_writes_fail(scene):
+    play(scene, f"a> SADD k {members(100, 60)}", "drop a>c Write")
+    assert play(scene, "a> RW.AT w=3 SADD k new", "tick 1200", "a> SADD k next", "tick 50") == ["a< -UNKNOWN", "a< 1"]
 
 
 # -- trouble
