@@ -18,7 +18,9 @@ MANY = " ".join(f"{number:0200}" for number in range(200))  # so many members th
 
 
 def new_scene():
-    return Scene(3, replace(FORGETFUL, repair_confirm_ms=10))
+    scene = Scene(3, replace(FORGETFUL, repair_confirm_ms=10))
+    scene.command("settle")  # A node that still lists its hints would find each late write by that.
+    return scene
 
 
 def with_late_write(members="agreed"):

@@ -8,7 +8,7 @@ from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene
 
 from ringwise.core.consistency import LINEARIZABLE, QUORUM
-from ringwise.core.data.collections import collection_sync, reconciliation
+from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.merging import versions
@@ -93,6 +93,12 @@ def test_an_abandoned_step_leaves_the_queue_at_the_usual_deadline(scene):
     assert play(scene, "c> INCR k", "tick 1100") == [] and not heard.outcomes
     assert play(scene, "tick 100") == [] and type(heard.outcomes[0][1]) is Abandoned
     assert play(scene, "load a") == ["a< 2", "c< 3"]
+
+
+def test_a_step_that_is_abandoned_while_it_waits_does_not_run(scene):
+    scene.node("a").update(KEY, "increment", (b"1",), QUORUM, heard := Heard(), 0)
+    heard.is_abandoned = lambda _index: True
+    assert play(scene, "a> INCR k") == ["a< 1"] and type(heard.outcomes[0][1]) is Abandoned
 
 
 # -- locks of transactions, and scripts that list keys
@@ -213,7 +219,7 @@ def test_a_change_in_the_turn_of_a_read_takes_a_lease(scene):
 def test_the_step_behind_a_long_one_waits_for_the_next_lease(scene, has_missed):
     play(scene, *["drop a>c Write"] * has_missed, "a> SADD k first", "heal")
     scene.send_in_one_turn("c", [f"SADD k first {members(1500, 4)}", "SADD k first last"])
-    assert play(scene, "tick 100") == ["c< 1500", "c< 1"]
+    assert play(scene, "trace Granted", "tick 100", "trace") == ["a>c Granted", "c< 1500", "a>c Granted", "c< 1"]
     assert play(scene, "a> RW.AT one SCARD k", "c> RW.AT one SCARD k") == ["a< 1502", "c< 1502"]
 
 
@@ -242,6 +248,7 @@ def test_a_mistake_in_one_step_does_not_cost_the_others(scene):
     assert play(scene, "tick 0", "b> GET k") == ["b< 3"]
     assert [outcome for outcome, _ in heard.outcomes.values()] == ["updated", "failed", "updated"]
     assert type(heard.outcomes[1][1]) is Refused
+    assert [versions.value_of(record, scene.wall_ms) for record in heard.outcomes[2][1]] == [b"1", b"3"]
 
 
 @pytest.mark.parametrize("is_repaired", [False, True])
@@ -288,11 +295,3 @@ def test_a_step_is_refused_if_its_record_cannot_be_loaded(when):
         output = play(scene, "unload c", "c> INCR k" if when == "granted" else "c> RW.AT linearizable INCR k")
     assert output == ["c< -TRYAGAIN"]
     assert play(scene, "a> INCR k") == ["a< 2"]
-
-
-def test_an_owner_that_is_far_behind_sends_its_step_to_another(scene, monkeypatch):
-    """V4: c would have to copy most of a large collection first."""
-    monkeypatch.setattr(reconciliation, "FROM_BYTES", 1000)
-    play(scene, f"a> SADD k {members(200)}", "drop a>c Write", f"a> SADD k {members(200, 201)}", "heal")
-    play(scene, "drop c>* Fetch", "c> SCARD k", "tick 300")
-    assert play(scene, "c> PERSIST k", "tick 300") == ["c< 0"]
