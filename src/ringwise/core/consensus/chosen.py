@@ -60,7 +60,7 @@ class ChosenChanges(NodeProtocol):
     ) -> bool:
         """Writes the changes of some keys of one group in one frame. Each key then gets the outcome of its write.
 
-        Returns False if nothing was written. Then one of the keys has got a failure, or `again` will be called.
+        Returns False if it has begun no write. Then only one of the keys has got a failure, or `again` will be called.
         `stored_at` is an owner that has the changes already, or b"". Plain SETs since `since_ms` may be written again (R11).
         Changes that the owners have not agreed on may still be refused for lack of room.
         """
@@ -138,7 +138,7 @@ class Writer:
         self._then = then
 
     def store(self, change: Change) -> bool:
-        """Begins the write of a change whose key is in memory. Returns False if it has failed at once, or has to wait."""
+        """Begins the write of a change whose key is in memory. Returns False if it cannot, and the change is not stored."""
         # hot path
         changes = [(change, change.record, change.after)]
         return self.chosen.store(changes, change.stored_at, self._since_ms, self.count_ended)

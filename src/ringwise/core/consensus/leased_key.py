@@ -11,7 +11,7 @@ SECOND_READ = 1  # This is the index of the read that asks all owners (S7).
 
 
 class LeasedKey(Sink):
-    """A key that steps use, and the sink of its read and its write. A subclass has the fields."""
+    """A key that steps use, and the sink of its read and its write. A subclass has the fields that its route needs."""
 
     __slots__ = ()
 

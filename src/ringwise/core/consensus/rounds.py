@@ -61,10 +61,10 @@ class Rounds(NodeProtocol):
 
     def have_moved(self, row_key: bytes, slots: Iterable[int], epoch: int) -> bool:
         """Returns whether one of the slots has got other owners since that epoch, or the bucket of the row was flushed."""
+        if row_key[:BUCKET_BYTES] not in self._live:
+            return True
         topology = self._topology
-        if topology.epoch == epoch:
-            return False
-        return row_key[:BUCKET_BYTES] not in self._live or any(topology.changed[slot] > epoch for slot in slots)
+        return topology.epoch != epoch and any(topology.changed[slot] > epoch for slot in slots)
 
     def settle(self, step: SettledStep, owners: Sequence[NodeId], at_release: bool = False) -> None:
         """Notes that a ballot has left nothing open, and tells these owners, now or when its lease is released."""

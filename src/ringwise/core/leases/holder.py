@@ -133,6 +133,7 @@ class Lease:
         self.told = (None,)
         self.barrier_stamp = 0
         self.is_doubted = self.keeps = False
+        self.is_confirmed = None if self.asked == 2 else False
 
     def forget_tries(self) -> None:
         self.tries = 0

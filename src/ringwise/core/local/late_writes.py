@@ -64,7 +64,7 @@ class LateWrites:
         ):
             return
         self._synced_log.note()
-        if merged is incoming and (not local or has_mark(local)):  # A step has changed a new or a linearizable key.
+        if merged is incoming and (not local or has_mark(local)):  # No ordinary state was here.
             return
         for state in conversion.states_set_aside(merged, (local, incoming)):
             self.keep(rkey, state)
