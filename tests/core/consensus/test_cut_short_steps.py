@@ -64,13 +64,15 @@ def test_no_step_is_proposed_during_a_backup(kind):
     assert scene.play("tick 200") == [f"a< {reply}"]
 
 
+def appending(kind):
+    """Returns the step with an APPEND, whose value competes with that of a SET, in the place of the increment."""
+    return STEPS[kind][0].replace("INCRBY", "APPEND").replace("INCR {k}a", "APPEND {k}a 1")
+
+
 @pytest.mark.parametrize("receiver", "ab")
 @pytest.mark.parametrize("kind", STEPS)
 def test_a_set_with_an_old_stamp_that_a_step_has_not_seen_comes_after_it(kind, receiver):
-    scene, line = (
-        Wiretap(collect_after_ms=20),
-        STEPS[kind][0].replace("INCRBY", "APPEND").replace("INCR {k}a", "APPEND {k}a 1"),
-    )
+    scene, line = Wiretap(collect_after_ms=20), appending(kind)
     assert not scene.play("hold c>ab", "c> SET {k}a new", "tick 20", "stall a>b AcceptStep", f"a> {line}")
     assert scene.play(f"deliver c>{receiver}") == ["c< OK"]
     assert scene.play("deliver a>b") in (["a< 1"], ["a< [1, 1]"])
@@ -81,7 +83,7 @@ def test_a_set_with_an_old_stamp_that_a_step_has_not_seen_comes_after_it(kind, r
 def test_a_set_after_an_unknown_outcome_is_not_lost(kind):
     """V2: it must not get the dot of the change, which may still take effect."""
     scene = Wiretap(request_timeout_ms=100)
-    line = STEPS[kind][0].replace("INCRBY", "APPEND").replace("INCR {k}a", "APPEND {k}a 1")
+    line = appending(kind)
     assert scene.play("stall b>a WriteReply", f"a> {line}", "cut a", "tick 10") == ["a< -UNKNOWN"]
     assert scene.play("a> RW.AT one SET {k}a new", "heal", "deliver", "tick 400") == ["a< OK"]
     assert scene.play(*(f"{name}> RW.AT all GET {{k}}a" for name in "abc")) == ["a< new", "b< new", "c< new"]
@@ -132,3 +134,19 @@ def test_a_voter_that_shares_its_vote_with_a_new_owner_stores_nothing_alone():
     scene.copy(*map(scene.node, "acd"))
     assert not scene.play("cut c", "stall a>d AcceptStep", "a> MSET {k}a 1 {k}b 1", "show {k}a")
     assert scene.play("deliver") == ["a< OK"]
+
+
+@pytest.mark.parametrize("kind", STEPS)
+def test_a_step_whose_accepts_are_all_lost_takes_effect_once(kind):
+    scene, line, reply = Wiretap(request_timeout_ms=100), appending(kind), STEPS[kind][1]
+    assert not scene.play("drop a>bc AcceptStep", f"a> {line}", "tick 90", "heal")
+    assert scene.play("tick 400") == [f"a< {reply}"]
+    assert scene.play("b> GET {k}a") == ["b< 1"]
+
+
+@pytest.mark.parametrize("kind", STEPS)
+def test_a_set_at_the_proposer_does_not_get_the_dot_of_a_proposed_change(kind):
+    scene = Wiretap()
+    assert not scene.play("stall b>a WriteReply", f"a> {appending(kind)}")
+    assert len(scene.play("a> SET {k}a new", "deliver", "tick 50")) == 2
+    assert scene.play("show {k}a") == ["a: new", "b: new", "c: new"]
