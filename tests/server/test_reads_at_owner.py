@@ -9,6 +9,7 @@ from ringwise.core.data.collections import reconciliation
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.types.or_list import elements
+from ringwise.core.fibers import wait
 from ringwise.core.transfer.catch_up import CatchUp
 from ringwise.core.transfer.tree_transfer import Transfer
 
@@ -78,7 +79,7 @@ def test_wait_confirms_a_collection_that_is_elsewhere():
 def test_an_owner_that_copies_for_long_still_serves_the_key(kind, place, monkeypatch):
     cluster, owners, other = with_list(kind)
     monkeypatch.setattr(reconciliation, "FROM_BYTES", 1_000)
-    monkeypatch.setattr(Transfer, "begin", lambda *_: None)
+    monkeypatch.setattr(Transfer, "join_mirror", lambda *_: wait(lambda _then: None))
     behind, more = owners[place], " ".join(ELEMENTS)
     cluster.split(behind)
     assert cluster.ask(f"RW.AT strong RPUSH k {more}", owners[place - 1]) == 100
@@ -106,14 +107,14 @@ def test_a_cold_key_is_answered_behind_the_stub_of_another():
 def test_a_reader_of_all_members_has_no_deadline_and_holds_up_nobody(kind, monkeypatch):
     cluster, _, other = with_list(kind)
     monkeypatch.setattr(reconciliation, "FROM_BYTES", 1_000)
-    resume, held = Transfer.resume, []
-    monkeypatch.setattr(Transfer, "resume", lambda *given: held.append(given))
+    join_mirror, held = Transfer.join_mirror, []
+    monkeypatch.setattr(Transfer, "join_mirror", lambda *given: wait(held.append) or join_mirror(*given))
     other.get(b"k", QUORUM, heard := Heard(), 0)
     cluster.until(lambda: held)
     assert cluster.ask("LSET k 0 new", other) == "OK"
     for _ in range(15):
         cluster.pass_time(100)
-    monkeypatch.setattr(Transfer, "resume", resume)
-    resume(*held[0])
+    monkeypatch.setattr(Transfer, "join_mirror", join_mirror)
+    held[0]()
     cluster.until(lambda: heard.outcomes)
     assert list(elements(heard.outcomes[0][1], cluster.wall_ms))[1:] == [each.encode() for each in ELEMENTS[1:]]

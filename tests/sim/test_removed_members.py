@@ -44,7 +44,9 @@ def test_the_removals_pay_for_their_collection(monkeypatch):
 
 def test_a_read_fetches_nothing_while_the_owners_drop_removed_fields(monkeypatch):
     monkeypatch.setattr("ringwise.core.data.collections.collection_sync.SENT_WHOLE_MAX", 1_000)
-    monkeypatch.setattr("ringwise.core.transfer.catch_up.CatchUp._begin_pages", lambda *_: pytest.fail("it fetches"))
+    monkeypatch.setattr(
+        "ringwise.core.transfer.catch_up.MissingChanges.note_slow", lambda *_: pytest.fail("it fetches")
+    )
     with small_ring():
         day = Day(collection=True)
         first = day.machines[0]

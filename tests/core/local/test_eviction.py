@@ -174,7 +174,7 @@ def test_a_read_shows_the_whole_hash_or_nothing(seed: int, size: int) -> None:
     fields: dict[bytes, bytes] = {}
     for number in range(120):
         node = rng.choice(cache.nodes)
-        cache.until(lambda: all(each.catch_up.is_quiescent and each.hints.is_quiescent for each in cache.nodes))
+        cache.until(lambda: all(each.jobs.is_quiescent and each.hints.is_quiescent for each in cache.nodes))
         cache.evict(*rng.sample(cache.owners, rng.choice([0, 0, 1, 1, 2])))
         if not cache.holders():
             fields = {b"field %d" % each: b"first" for each in range(size)}

@@ -117,6 +117,12 @@ class RecordLoader:
         """`load` for a fiber."""
         wait(lambda then: self.load(slot, rkey, then, then))
 
+    def record_of(self, slot: int, rkey: bytes) -> bytes:
+        """Returns the present record of a key. A fiber may wait for it, or get a Failure."""
+        while (record := self._store.find(slot, rkey)) is None:
+            self.wait_for(slot, rkey)
+        return record
+
     def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
         """Returns the present records of some slots and row keys, however small the cache is. A fiber may wait for them,
         or get a Failure. HOT"""

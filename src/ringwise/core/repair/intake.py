@@ -34,7 +34,8 @@ from ringwise.core.jobs.job import Job
 from ringwise.core.local.incoming import successor
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.chunks import Chunk, encode_chunk
-from ringwise.core.transfer.catch_up import TRANSFERS_MAX, CatchUp
+from ringwise.core.transfer.catch_up import CatchUp
+from ringwise.core.transfer.transfer_queue import TRANSFERS_MAX
 
 LOADS_MAX = 100  # at once
 

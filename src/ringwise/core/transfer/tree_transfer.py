@@ -11,13 +11,12 @@ Invariant: nothing of it shows before the end, when the caller puts root and con
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeVar
 
 from ringwise.core.data.collections.head import collection_in, with_collection
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large, with_trees
-from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.reconciliation import Reconciliation, is_answer
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging.long_join import (
@@ -28,7 +27,8 @@ from ringwise.core.data.merging.long_join import (
     parts_of_join,
     parts_of_purge,
 )
-from ringwise.core.errors import Failure, RecordDamaged
+from ringwise.core.errors import RecordDamaged
+from ringwise.core.jobs.job import Job
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 
 T = TypeVar("T")
@@ -38,9 +38,6 @@ MIRRORS_MAX = 3  # each further one has most of the writes that came during the 
 JOINS_MAX = 8  # if the record changes faster than they end, the transfer fails
 LAST_DELTAS_MAX = 16  # that the event loop applies itself
 
-Resume: TypeAlias = Callable[[Any], None]
-Work: TypeAlias = Generator[Callable[[Resume], None], Any, T]  # yields what it waits for, and gets the result
-
 
 class Transferred(NamedTuple):
     theirs: bytes  # the peer's record; b"" if this node did not need it
@@ -48,108 +45,84 @@ class Transferred(NamedTuple):
 
 
 class Transfer(NodeProtocol):
-    """One key from one peer."""
+    """Makes the new state of one key, on the fiber of a job. Its methods raise a Failure or PageUnreadable if a disk fails."""
 
-    def __init__(
-        self, shared: SharedState, slot: int, rkey: bytes, ask: Callable[[bytes], None], bytes_max: Callable[[], int]
-    ) -> None:
-        """`ask` sends a question, whose intact answer goes to `resume`. `bytes_max`: its present share of memory."""
+    def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
+        """`bytes_max` returns its present share of memory."""
         super().__init__(shared)
-        self._slot, self._rkey, self._ask, self._bytes_max = slot, rkey, ask, bytes_max
+        self._job, self._slot, self._row_key, self._bytes_max = job, slot, row_key, bytes_max
         self.has_staged = False
-        self._running: tuple[Work[Transferred], Callable[[Transferred | None], None]] | None = None
 
-    def begin(self, work: Work[Transferred], then: Callable[[Transferred | None], None]) -> None:
-        """Runs `join_mirror`, `join_whole` or `purge`. `then` gets None if a disk has failed."""
-        self._running = work, then
-        self.resume(None)
+    def join_mirror(self, ask: Callable[[bytes], bytes], state: bytes, given: bytes | None) -> Transferred:
+        """Makes a mirror of the peer's collection from `state`, and joins it with `given`.
 
-    def cancel(self) -> None:
-        self._running = None
-
-    def resume(self, result: object) -> None:
-        if self._running is None:
-            return
-        work, then = self._running
-        try:
-            wait = work.throw(result) if isinstance(result, BaseException) else work.send(result)
-        except StopIteration as end:
-            self._running = None
-            then(end.value)
-        except (Failure, PageUnreadable):  # the store reports a damaged page, and hints or repair try again
-            self._running = None
-            then(None)
-        else:
-            wait(self.resume)
-
-    def join_mirror(self, state: bytes, given: bytes | None) -> Work[Transferred]:
-        """The mirror is made from `state`, and joined with `given`; if that is None, with the record that the store has at the
-        end."""
+        If `given` is None, it joins the record that the store has at the end. `ask` returns the peer's answer to a question.
+        """
         for _ in range(MIRRORS_MAX):
             ranges = Reconciliation(state)
             while not ranges.is_done:
-                if not is_answer(answer := (yield partial(self._send, ranges.question()))):
+                if not is_answer(answer := ask(ranges.question())):
                     return Transferred(answer, None)
-                yield partial(self._store.compute, partial(ranges.take, answer))
-                if is_behind(ranges.head, local := (yield from self._local(given))):
+                self._compute(partial(ranges.take, answer))
+                if is_behind(ranges.head, local := self._local(given)):
                     return Transferred(b"", local)
-                ranges.trees = yield from self._trees_within(ranges.trees, self._bytes_max())
+                ranges.trees = self._trees_within(ranges.trees, self._bytes_max())
             state = ranges.mirror()
             if not self.has_staged or missed_deltas(state, local) is not None:
                 break
-        return (yield from self._join(state, local, given))
+        return self._join(state, local, given)
 
-    def join_whole(self, record: bytes) -> Work[Transferred]:
-        state = yield partial(self._store.compute, partial(indexed_if_large, record))
-        return (yield from self._join(state, (yield from self._local(None)), None))
+    def join_whole(self, record: bytes) -> Transferred:
+        """Joins a peer's record with this node's."""
+        state = self._compute(partial(indexed_if_large, record))
+        return self._join(state, self._local(None), None)
 
-    def purge(self, wall_ms: int) -> Work[Transferred]:
-        state = local = yield from self._local(None)
+    def purge(self, wall_ms: int) -> Transferred:
+        """Makes this node's record without the members that have ended by that time, and without those of replaced types."""
+        state = local = self._local(None)
         if type(local) is IndexedCollection:
-            state = yield from self._after(parts_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
-        return (yield from self._join(state, local, None))
+            state = self._after(parts_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
+        return self._join(state, local, None)
 
-    def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Work[Transferred]:
+    def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Transferred:
         state = theirs
         for _ in range(JOINS_MAX):
-            state = yield from self._after(parts_of_join(state, local), state, local)
+            state = self._after(parts_of_join(state, local), state, local)
             if given is None and state != local:
-                state = yield from self._within(state, LOGGED_BYTES_MAX)
-            joined, local = local, (yield from self._local(given))
+                state = self._within(state, LOGGED_BYTES_MAX)
+            joined, local = local, self._local(given)
             missed = [] if local == joined else missed_deltas(state, local)
             if missed is not None and len(missed) <= LAST_DELTAS_MAX:
                 return Transferred(theirs, after_deltas(missed, state))
         raise RecordDamaged("it changes faster than it can be joined")
 
-    def _after(self, parts: Iterator[Part], state: bytes, local: bytes) -> Work[bytes]:
-        while (following := (yield partial(self._store.compute, partial(_next_part, parts, state)))) is not None:
-            state = following if following is local else (yield from self._within(following, self._bytes_max()))
+    def _after(self, parts: Iterator[Part], state: bytes, local: bytes) -> bytes:
+        """Returns the state after all parts of a long change, each of which a worker applies."""
+        while (following := self._compute(partial(_next_part, parts, state))) is not None:
+            state = following if following is local else self._within(following, self._bytes_max())
         return state
 
-    def _send(self, question: bytes, _resume: Resume) -> None:
-        self._ask(question)
+    def _compute(self, work: Callable[[], T]) -> T:
+        result: T = self._job.wait(partial(self._store.compute, work))
+        return result
 
-    def _local(self, given: bytes | None) -> Work[bytes]:
-        while (record := self._store.find(self._slot, self._rkey) if given is None else given) is None:
-            yield lambda resume: self._loader.load(self._slot, self._rkey, partial(resume, None), resume)
-        return record
+    def _local(self, given: bytes | None) -> bytes:
+        return self._loader.record_of(self._slot, self._row_key) if given is None else given
 
-    def _within(self, record: bytes, bytes_max: int) -> Work[bytes]:
+    def _within(self, record: bytes, bytes_max: int) -> bytes:
         if (state := collection_in(record)) is None:
             return record
-        return with_collection(record, with_trees(state, (yield from self._trees_within(state.trees, bytes_max))))
+        return with_collection(record, with_trees(state, self._trees_within(state.trees, bytes_max)))
 
-    def _trees_within(self, trees: Sequence[Tree], bytes_max: int) -> Work[list[Tree]]:
-        if sum(tree.memory_bytes - tree.root.memory_bytes for tree in trees) > bytes_max:
-            self.has_staged = True
-            trees = yield partial(self._stage, trees)
-        return list(trees)
-
-    def _stage(self, trees: Sequence[Tree], resume: Resume) -> None:
-        def staged(result: list[Tree] | BaseException) -> None:
-            resume(RecordDamaged(f"it cannot be staged: {result}") if isinstance(result, BaseException) else result)
-
-        self._store.stage(self._slot, self._rkey, trees, staged)
+    def _trees_within(self, trees: Sequence[Tree], bytes_max: int) -> list[Tree]:
+        """Returns equal trees. They are staged if their pages take more memory than this."""
+        if sum(tree.memory_bytes - tree.root.memory_bytes for tree in trees) <= bytes_max:
+            return list(trees)
+        self.has_staged = True
+        try:
+            return list(self._job.wait(partial(self._store.stage, self._slot, self._row_key, trees)))
+        except Exception as error:
+            raise RecordDamaged(f"it cannot be staged: {error}") from error
 
 
 def _next_part(parts: Iterator[Part], result: bytes) -> bytes | None:

@@ -1,0 +1,354 @@
+"""An owner gets the changes that it lacks in one frame, as a supplement or by a mirror, whatever fails meanwhile (V3, V4)."""
+
+from itertools import pairwise
+
+import pytest
+from msgspec import structs
+from tests.core.changes import AddMembers
+from tests.core.taps import Tapped, dropped
+
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.config import NodeConfig
+from ringwise.core.data.collections import collection_sync, reconciliation
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.record import CHECKSUM, encoded
+from ringwise.core.peers.messages import (
+    BEHIND,
+    DAMAGED,
+    NOT_READY,
+    OVERLOADED,
+    Fetch,
+    FetchReply,
+    Read,
+    ReadReply,
+    encode,
+)
+from ringwise.core.transfer import fetch_responder
+from ringwise.sim.small_trees import small_trees
+
+SLOT, ROW = slot_of(b"k"), BucketIncarnation(0, 1).row_key(b"k")
+TIMEOUT_MS = 400
+OLD, NEW = 20, 30  # members that both owners have, and that only the peer has
+WAYS = ["frame", "supplement", "mirror"]
+
+
+@pytest.fixture(autouse=True)
+def small_collections(monkeypatch):
+    with small_trees(200), monkeypatch.context() as patch:
+        patch.setattr(collection_sync, "SENT_WHOLE_MAX", 300)
+        patch.setattr(fetch_responder, "PAGE_BYTES", 1_000)
+        patch.setattr("ringwise.core.data.collections.tree.CHILDREN_MAX", 8)
+        patch.setattr(reconciliation, "ANSWER_BYTES", 20_000)
+        yield
+
+
+def added(record, prefix, count, actor=b"a"):
+    names = [b"%b-%030d" % (prefix, at) for at in range(count)]
+    return AddMembers(names, 1 << 20).apply(DotSource(actor * 6, prefix.ljust(4)[:4]), record, 100, 0)
+
+
+class Gap(Tapped):
+    """`node` lacks members that `peer` has. `results` has what the callers get."""
+
+    def __init__(self, way, **options):
+        config = NodeConfig(request_timeout_ms=TIMEOUT_MS, repair_interval_ms=0, collect_after_ms=0, **options)
+        super().__init__(2, config)
+        self.node, self.peer = self.nodes
+        self.results = []
+        self.old = added(b"", b"old", OLD)
+        self.new = added(self.old, b"new", NEW)
+        if way != "frame":
+            self.new.revisions = Revisions()
+        if way != "mirror":
+            reconciliation.FROM_BYTES = 1 << 20  # `small_trees` restores it.
+        self.give(ROW)
+
+    def give(self, row_key):
+        self.node.store.put(SLOT, row_key, None, self.old)
+        self.peer.store.put(SLOT, row_key, None, self.new)
+
+    def bring(self, row_key=ROW, **options):
+        self.node.catch_up.bring(self.peer.id, SLOT, row_key, self.results.append, **options)
+
+    def fetch(self):
+        self.node.catch_up.fetch(self.peer.id, SLOT, ROW, self.old, self.results.append)
+
+    def result(self):
+        """Returns the number of members in the next result, or None if there is no state."""
+        self.until(lambda: self.results, ticks=2_000)
+        return self.count(self.results.pop(0))
+
+    def count(self, record):
+        return None if record is None else len(versions.members(record, self.wall_ms) or ())
+
+    @property
+    def stored(self):
+        return self.count(self.node.store.records[ROW])
+
+    @property
+    def reads(self):
+        return sum(len(each.message.rkeys) for each in self.of_type(Read))
+
+    def change_next(self, kind, change, condition=lambda _message: True):
+        """Has the first message of a kind changed that meets the condition."""
+
+        def tap(_to, message):
+            if not condition(message):
+                return message
+            del self.taps[kind]
+            return change(message)
+
+        self.taps[kind] = tap
+
+    def hold_worker(self):
+        """The node's worker stands still. Returns a function that lets it go on."""
+        store, held = self.node.store, []
+        store.compute = lambda *given: held.append(given)
+
+        def go_on():
+            del store.compute
+            for given in held:
+                store.compute(*given)
+
+        return go_on
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_callers_share_a_question_and_only_an_owner_stores_the_result(way):
+    gap = Gap(way)
+    gap.fetch()
+    gap.fetch()
+    assert (gap.result(), gap.result(), gap.stored) == (OLD + NEW, OLD + NEW, OLD)
+    gap.bring()
+    gap.bring()
+    assert not gap.node.jobs.is_quiescent
+    assert gap.result() == gap.result() == gap.stored == OLD + NEW
+    assert gap.reads == 2 and bool(gap.of_type(Fetch)) == (way != "frame")
+    assert gap.node.jobs.is_quiescent and not gap.node.peers.awaits_answers and not gap.results
+    gap.bring()
+    assert gap.result() == OLD + NEW
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_peer_that_waits_is_told_at_once_if_pages_are_needed(way):
+    gap = Gap(way)
+    gap.bring(peer_waits=True)
+    gap.run()
+    assert list(map(gap.count, gap.results)) == [OLD + NEW if way == "frame" else None]
+    if way != "frame":
+        gap.bring(peer_waits=True)
+        assert gap.results == [None, None]
+        gap.until(lambda: gap.stored == OLD + NEW)
+        assert gap.results == [None, None]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_write_that_comes_meanwhile_is_kept(way):
+    gap = Gap(way)
+    gap.bring()
+    gap.node.store.put(SLOT, ROW, None, added(gap.old, b"mine", 1, b"b"))
+    gap.node.store.cold.add(ROW)
+    gap.until(lambda: gap.node.store.waiting and gap.node.store.waiting[0][0] == ROW)
+    gap.node.store.loaded()
+    assert gap.result() == gap.stored == OLD + NEW + 1
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("fault", ["evicted", "failed", "flushed", "unloadable"])
+def test_nothing_is_stored_if_the_node_no_longer_can(way, fault):
+    gap = Gap(way)
+    store = gap.node.store
+    gap.bring()
+    if fault == "evicted":
+        store.put(SLOT, ROW, None, b"")
+    elif fault == "failed":
+        store.failed = True
+    elif fault == "flushed":
+        gap.node.buckets.live.clear()
+    else:
+        store.cold.add(ROW)
+        store.load = lambda *_: False
+    assert gap.result() is None and gap.stored <= OLD
+
+
+def test_a_record_is_loaded_before_the_question():
+    gap = Gap("frame")
+    store = gap.node.store
+    store.cold.add(ROW)
+    gap.bring()
+    store.loaded()
+    assert gap.result() == OLD + NEW
+    store.cold.add(ROW)
+    store.load = lambda *_: False
+    gap.bring()
+    assert gap.results == [None]
+
+
+def test_a_node_without_a_copy_asks_for_pages_at_once_and_follows_the_peers_clock():
+    gap = Gap("mirror")
+    stamp = gap.peer.clock.issue() + (1_000 << 16)
+    gap.peer.store.put(SLOT, ROW, None, AddMembers([b"x"], 1 << 20).apply(gap.peer.dots, gap.new, stamp, 0))
+    gap.node.store.put(SLOT, ROW, None, b"")
+    gap.bring()
+    assert gap.result() == OLD + NEW + 1 and not gap.reads and gap.node.clock.last >= stamp
+
+
+@pytest.mark.parametrize(("way", "kind"), [("frame", ReadReply), ("supplement", FetchReply), ("mirror", FetchReply)])
+@pytest.mark.parametrize("fault", ["cut before", "cut", "silent", "refused", "garbled"])
+def test_a_peer_that_fails_ends_the_question(way, kind, fault):
+    gap = Gap(way)
+
+    def changed(_to, reply):
+        if kind is ReadReply:
+            garbled = [(0, reply.differing[0][1][:-1] + b"?")]
+            return structs.replace(
+                reply, **{"refused": [(0, DAMAGED)]} if fault == "refused" else {"differing": garbled}
+            )
+        return structs.replace(reply, **{"refused": DAMAGED} if fault == "refused" else {"page": reply.page[::-1]})
+
+    gap.taps[kind] = dropped if fault in ("cut", "silent") else changed
+    if fault == "cut before":
+        gap.cut(gap.node, gap.peer)
+    began_ms = gap.now_ms
+    gap.bring()
+    if fault == "cut":
+        gap.until(lambda: gap.of_type(kind))
+        gap.cut(gap.node, gap.peer)
+    assert (gap.result(), gap.stored) == (None, OLD)
+    assert gap.now_ms - began_ms < (2.5 if fault == "silent" else 0.5) * TIMEOUT_MS
+    assert not gap.node.catch_up.is_copying(ROW)
+
+
+@pytest.mark.parametrize("way", ["supplement", "mirror"])
+@pytest.mark.parametrize("code", [OVERLOADED, BEHIND])
+def test_only_a_mirror_waits_for_a_busy_peer(way, code):
+    gap = Gap(way)
+    gap.change_next(FetchReply, lambda reply: FetchReply(reply.id, 0, b"", code))
+    gap.bring()
+    assert gap.result() == (OLD + NEW if way == "mirror" else None)
+
+
+def test_a_peer_that_is_never_ready_is_asked_ever_more_slowly_and_then_given_up():
+    gap = Gap("supplement")
+    gap.taps[Fetch] = lambda _to, fetch: gap.peer.peers.post(
+        gap.back[gap.node.id, gap.peer.id], encode(FetchReply(fetch.id, 0, b"", NOT_READY))
+    )
+    gap.bring()
+    gap.wait(300, 5)
+    gap.until(lambda: gap.results, 50)
+    pauses = [later.at_ms - earlier.at_ms for earlier, later in pairwise(gap.of_type(Fetch))]
+    assert gap.results == [None] and pauses[:3] == [5, 10, 15] and pauses[20:] == [50] * 179
+
+
+def test_the_pages_begin_anew_if_the_peer_makes_another_answer():
+    gap = Gap("supplement")
+
+    def forget(fetch):
+        gap.peer.catch_up._responder._supplements.clear()
+        return fetch
+
+    gap.change_next(Fetch, forget, lambda fetch: fetch.start)
+    gap.change_next(FetchReply, lambda reply: structs.replace(reply, size=reply.size + 1), lambda reply: reply.page)
+    gap.bring()
+    assert gap.result() == OLD + NEW
+    starts = [each.message.start for each in gap.of_type(Fetch)]
+    assert starts.count(1_000) == 2
+
+
+def test_a_mirror_that_has_staged_pages_survives_a_broken_link():
+    gap = Gap("mirror", memtable_bytes=1)
+    store, staged = gap.node.store, []
+    stage = store.stage
+    store.stage = lambda *given: staged.append(stage(*given))
+    gap.bring()
+    gap.until(lambda: staged)
+    gap.cut(gap.node, gap.peer)
+    gap.wait(TIMEOUT_MS)
+    assert not gap.results
+    gap.connect(gap.node, gap.peer)
+    assert gap.result() == OLD + NEW
+
+
+@pytest.mark.parametrize("way", ["supplement", "mirror"])
+def test_a_page_that_a_worker_cannot_read_ends_the_question(way):
+    gap = Gap(way)
+    compute = gap.node.store.compute
+    gap.node.store.compute = lambda _job, then: compute(lambda: PageUnreadable("bad", b"", True), then)
+    gap.bring()
+    assert (gap.result(), gap.stored) == (None, OLD)
+
+
+def test_a_mirror_that_cannot_be_staged_ends_the_question():
+    gap = Gap("mirror", memtable_bytes=1)
+    store = gap.node.store
+    store.stage = lambda _slot, _row_key, _trees, then: store.compute(lambda: OSError("no room"), then)
+    gap.bring()
+    assert (gap.result(), gap.stored) == (None, OLD)
+
+
+def test_four_keys_are_copied_at_once_and_a_reader_does_not_wait_for_them():
+    gap = Gap("mirror")
+    row_keys = [ROW, *(BucketIncarnation(0, 1).row_key(b"{k}%d" % at) for at in range(4))]
+    go_on = gap.hold_worker()
+    for row_key in row_keys:
+        gap.give(row_key)
+        gap.bring(row_key)
+    gap.run()
+    gap.wait(TIMEOUT_MS / 4 - 10, 10)
+    assert {each.message.rkey for each in gap.of_type(Fetch)} == {*row_keys[:4]}
+    assert not any(map(gap.node.catch_up.is_copying, row_keys))
+    gap.wait(10, 10)
+    assert all(map(gap.node.catch_up.is_copying, row_keys)) and not gap.node.catch_up.is_copying(ROW + b"other")
+    gap.sent.clear()
+    gap.fetch()
+    gap.until(lambda: gap.of_type(Fetch))
+    go_on()
+    assert [gap.result() for _ in range(6)] == [OLD + NEW] * 6
+
+
+def test_a_node_that_copies_a_collection_takes_only_so_many_changes_beyond_the_gap(monkeypatch):
+    gap = Gap("mirror")
+    catch_up = gap.node.catch_up
+    missed = AddMembers([b"missed"], 1 << 20).apply(gap.peer.dots, gap.new, 100, 0)
+    delta = (
+        AddMembers([b"last"], 1 << 20)
+        .apply(gap.peer.dots, missed, 100, 0)
+        .revisions.missed_by(missed.progress)[0]
+        .delta
+    )
+    ahead = versions.merge(gap.old, delta)
+    monkeypatch.setattr("ringwise.core.transfer.catch_up.BACKLOG_DOTS_MAX", 0)
+    monkeypatch.setattr("ringwise.core.transfer.catch_up.BACKLOG_BYTES_MAX", len(delta) - 1)
+    gap.hold_worker()
+    gap.bring()
+    gap.wait(20, 10)
+    assert not catch_up.is_backlogged(ROW, delta)
+    gap.wait(TIMEOUT_MS / 4)
+    assert catch_up.is_backlogged(ROW, delta) and not catch_up.is_backlogged(ROW + b"other", delta)
+    assert catch_up.is_backlogged(ROW, ahead) and not catch_up.is_backlogged(ROW, gap.old)
+    assert not catch_up.is_backlogged(ROW, encoded(gap.old))
+    monkeypatch.setattr("ringwise.core.transfer.catch_up.BACKLOG_BYTES_MAX", len(delta))
+    assert not catch_up.is_backlogged(ROW, delta)
+
+
+def test_a_mirror_ends_early_if_the_record_has_got_ahead_of_it():
+    gap = Gap("mirror")
+    gap.bring()
+    gap.until(lambda: gap.of_type(Fetch))
+    gap.node.store.put(SLOT, ROW, None, added(gap.new, b"mine", 1, b"b"))
+    assert gap.result() == OLD + NEW + 1
+    assert len({each.message.asked for each in gap.of_type(Fetch)}) == 1
+
+
+def test_a_mirror_takes_the_record_of_a_peer_that_has_deleted_the_collection_meanwhile():
+    gap = Gap("mirror")
+    gap.bring()
+    gap.run()
+    deleted = gap.peer.dots.write(gap.new, versions.Write(b"", tombstone=True), gap.peer.clock.issue())
+    gap.peer.store.put(SLOT, ROW, None, deleted)
+    gap.peer.catch_up._responder._supplements.clear()
+    assert gap.result() == gap.stored == 0 and gap.node.store.records[ROW][CHECKSUM] == deleted[CHECKSUM]
