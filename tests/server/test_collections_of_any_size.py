@@ -11,7 +11,7 @@ from tests.server.racing import Grouped
 from ringwise.core.data.collections import deltas, differences
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.operations import copy, hashes, lists, long_change, maps, sorted_sets, streams
-from ringwise.core.tombstones import collector, local_tombstones
+from ringwise.core.tombstones import local_tombstones, pace
 from ringwise.server.commands.collections import range_removal
 
 KEY = "{k}a"
@@ -102,8 +102,8 @@ def test_a_member_that_is_added_beyond_a_partition_is_all_that_stays(line):
 
 @pytest.mark.parametrize("kind", ["tag", "linearizable"])
 def test_the_rests_of_many_removed_members_are_collected_part_by_part(kind, monkeypatch):
-    monkeypatch.setattr(collector, "PAGE_NAMES", 12)
-    monkeypatch.setattr(collector, "PAGE_NAMES_MAX", 12)
+    monkeypatch.setattr(pace, "PAGE_NAMES", 12)
+    monkeypatch.setattr(pace, "PAGE_NAMES_MAX", 12)
     monkeypatch.setattr(local_tombstones, "MEMBERS_AT_ONCE", 5)
     config = replace(FAST, collect_after_ms=300, collect_interval_ms=20)
     monkeypatch.setattr(Moves, "__init__", partialmethod(Moves.__init__, config=config))

@@ -3,7 +3,7 @@
 import pytest
 from tests.sim.day import Day
 
-from ringwise.core.tombstones import collector
+from ringwise.core.tombstones import pace
 from ringwise.sim.small_ring import small_ring
 
 CHURN = """
@@ -38,7 +38,7 @@ def test_one_look_at_a_hash_collects_all_its_removed_fields():
 
 
 def test_the_removals_pay_for_their_collection(monkeypatch):
-    monkeypatch.setattr(collector, "PAGE_NAMES_MIN", 1)  # so nothing else does
+    monkeypatch.setattr(pace, "PAGE_NAMES_MIN", 1)  # so nothing else does
     assert max(sizes(80, 16, 1_000)) < 80 * 9
 
 

@@ -14,8 +14,10 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.tombstones.collector import Candidates, TombstoneCollector
+from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
+from ringwise.core.tombstones.round import Round
+from ringwise.core.tombstones.search import DeadRecordSearch
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation, run
@@ -60,26 +62,24 @@ def dropped_after_a_grace_period(patch: Patch) -> None:
     """As the grace period of Cassandra (scylladb/scylladb#9219): every owner drops old tombstones without asking."""
 
     def begin(self: TombstoneCollector) -> None:
-        records = sorted(self._next.records, key=repr)
-        self._next = Candidates(self._next.epoch)
-        self._local.drop(records, 0, lambda: None)
-        self._end(succeeded=True)
+        self._local.drop(sorted(self._search.take().records, key=repr), 0, lambda: None)
+        self._search.give_back()
 
-    patch.setattr(TombstoneCollector, "_begin", begin)
-    patch.setattr(TombstoneCollector, "_own_slots", lambda _: bytes([1]) * SLOTS)
+    patch.setattr(TombstoneCollector, "_begin_round", begin)
+    patch.setattr(DeadRecordSearch, "_own_slots", lambda _: bytes([1]) * SLOTS)
 
 
 def dropped_when_a_majority_agrees(patch: Patch) -> None:
     """The owner that does not agree may have missed the delete."""
-    checked = TombstoneCollector._checked
+    checked = Round._note_agreement
     objectors: dict[DeadRecord, NodeId] = {}  # the first one of each record is outvoted
 
-    def check(self: TombstoneCollector, owner: NodeId, request_id: int, positions: Sequence[int]) -> None:
-        records = enumerate(self._asked.get((owner, request_id), ()))
+    def check(self: Round, owner: NodeId, asked: list[DeadRecord], positions: Sequence[int]) -> None:
+        records = enumerate(asked)
         agreed = [at for at, record in records if at in positions or objectors.setdefault(record, owner) == owner]
-        checked(self, owner, request_id, agreed)
+        checked(self, owner, asked, agreed)
 
-    patch.setattr(TombstoneCollector, "_checked", check)
+    patch.setattr(Round, "_note_agreement", check)
 
 
 def any_record_counts_as_the_tombstone(patch: Patch) -> None:

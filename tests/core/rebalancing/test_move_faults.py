@@ -28,8 +28,8 @@ from ringwise.core.peers.messages import Write
 from ringwise.core.rebalancing.scheduler import Rebalancing
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
 from ringwise.core.replication.replica import Replica
-from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
+from ringwise.core.tombstones.search import DeadRecordSearch
 
 Scene: TypeAlias = Callable[[], bool]  # returns whether the promise was kept
 COLLECTING = replace(FORGETFUL, collect_after_ms=10, collect_interval_ms=10)
@@ -166,10 +166,10 @@ def hint_for_an_earlier_owner_is_forgotten(patch: Patch) -> None:
 
 
 def tombstone_of_a_moving_slot_is_collected(patch: Patch) -> None:
-    def own_slots(self: TombstoneCollector) -> bytes:
+    def own_slots(self: DeadRecordSearch) -> bytes:
         return bytes(owners[0] == self._peers.me for owners in self._topology.owners)
 
-    patch.setattr(TombstoneCollector, "_own_slots", own_slots)
+    patch.setattr(DeadRecordSearch, "_own_slots", own_slots)
     patch.setattr(QuiescenceBarrier, "_is_on_disk", lambda *_: True)  # the disk of the new owner is slow
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.core.nodes import Cluster, Heard
+from tests.core.taps import Tapped
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
@@ -19,9 +20,9 @@ AFTER_MS = 100
 CONFIG = NodeConfig(collect_after_ms=AFTER_MS, collect_interval_ms=50, repair_interval_ms=0)
 
 
-def cluster_of(count: int = 3) -> Cluster:
+def cluster_of(count: int = 3) -> Tapped:
     """Nodes whose index of hints is complete. Without it, they would never be quiescent."""
-    cluster = Cluster(count, CONFIG)
+    cluster = Tapped(count, CONFIG)
     until(cluster, lambda: all(node.hints.is_quiescent for node in cluster.nodes))
     return cluster
 

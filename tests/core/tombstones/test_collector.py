@@ -35,7 +35,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import encode
-from ringwise.core.tombstones.collector import PAGE_NAMES_MIN, Phase
+from ringwise.core.tombstones.pace import PAGE_NAMES_MIN
 from ringwise.core.topology_requests import LostMember
 
 MEGABYTE = 1 << 20
@@ -50,18 +50,13 @@ def test_a_tombstone_is_dropped_by_all_owners() -> None:
     assert not any(any(store.tree.roots) for store in cluster.stores)  # and from the Merkle trees
 
 
-def test_a_tombstone_stays_if_an_owner_without_it_gets_the_old_value_after_the_check(monkeypatch):
+def test_a_tombstone_stays_if_an_owner_without_it_gets_the_old_value_after_the_check():
     cluster = cluster_of()
     old, first = set_and_delete(cluster), first_of(cluster)
     store = next(node.store for node in cluster.nodes if node is not first)
     store.put(slot_of(b"k"), ROW, store.records[ROW][:8], b"")
-    wait = first.tombstones._wait_for_quiescence
-
-    def hint_arrives():
-        store.put(slot_of(b"k"), ROW, b"", old)
-        wait()
-
-    monkeypatch.setattr(first.tombstones, "_wait_for_quiescence", hint_arrives)
+    until(cluster, lambda: cluster.of_type(messages.Quiesce))
+    store.put(slot_of(b"k"), ROW, b"", old)
     until(cluster, lambda: first.tombstones.rounds)
     assert old in held(cluster) and all(held(cluster))
 
@@ -346,8 +341,9 @@ def test_a_record_that_one_owner_has_not_dropped_is_collected_again() -> None:
     set_and_delete(cluster)
     first = first_of(cluster)
     other = next(node for node in cluster.nodes if node is not first)
-    until(cluster, lambda: first.tombstones._phase is Phase.DROP)
-    cluster.links[first.id, other.id].wire.clear()
+    cluster.taps[messages.DropTombstones] = lambda to, message: None if to is other else message
+    until(cluster, lambda: cluster.of_type(messages.DropTombstones))
+    cluster.taps.clear()
     until(cluster, partial(gone, cluster), 1500)
 
 
@@ -400,7 +396,8 @@ def test_a_flush_ends_the_collection_of_old_records() -> None:
     cluster = cluster_of()
     set_and_delete(cluster)
     first = first_of(cluster)
-    until(cluster, lambda: first.tombstones._phase is Phase.QUIESCE)
+    until(cluster, lambda: cluster.of_type(messages.Quiesce))
+    assert first.tombstones.running
     told: list[object] = []
     cluster.nodes[0].flush(told.append)
     until(cluster, lambda: bool(told))
@@ -447,8 +444,9 @@ def test_a_node_with_long_turns_collects_as_fast_as_it_writes():
 @pytest.mark.parametrize("owners", [1, 2, 3])
 def test_a_backlog_is_collected_as_fast_as_keys_are_written_in_rounds_that_do_not_grow(monkeypatch, owners, sync_ms):
     """The owners have to read a round again in each phase if it does not fit into their memory."""
-    monkeypatch.setattr("ringwise.core.tombstones.collector.ROUND_KEYS_MIN", 100)
-    monkeypatch.setattr("ringwise.core.tombstones.collector.PAGE_NAMES_MIN", 1)
+    monkeypatch.setattr("ringwise.core.tombstones.search.ROUND_KEYS_MIN", 100)
+    monkeypatch.setattr("ringwise.core.tombstones.round.PHASE_KEYS", 50)
+    monkeypatch.setattr("ringwise.core.tombstones.pace.PAGE_NAMES_MIN", 1)
     cluster = cluster_of(owners)
     collector, ends = expired(cluster, 15_000), []
     for ms in range(0, 60_000, 100):
@@ -529,14 +527,14 @@ def test_removals_do_not_count_as_writes():
         cluster.stores[0].written += change
         cluster.nodes[0].timers.wake_all()
         cluster.pass_time(10)
-    assert cluster.nodes[0].tombstones._portion == PAGE_NAMES_MIN
+    assert cluster.nodes[0].tombstones._pace.portion == PAGE_NAMES_MIN
 
 
 def test_records_that_were_found_under_another_epoch_are_not_collected():
     """Their slot may have other owners by now."""
     cluster = cluster_of()
     collector = expired(cluster, 1)
-    until(cluster, lambda: collector._next.records)
+    until(cluster, lambda: collector._search.found.records)
     cluster.stores[0].due = lambda *_: None
     told = []
     cluster.nodes[0].select("1").flush(told.append)
@@ -675,24 +673,21 @@ def test_a_write_stays_while_the_register_of_its_key_is_collected(level):
 
 
 def test_owners_refuse_given_up_frames_from_the_second_check_on():
-    cluster, floors = cluster_of(), []
+    cluster = cluster_of()
     set_and_delete(cluster)
-    collector = first_of(cluster).tombstones
-    collector._drop = lambda: floors.extend(node.clock.floor for node in cluster.nodes)
-    until(cluster, lambda: floors)
-    assert min(floors) == collector._stamp > 0
+    cluster.taps[messages.CheckReply] = lambda _to, reply: None if cluster.of_type(messages.Quiesce) else reply
+    until(cluster, lambda: len(cluster.of_type(messages.CheckReply)) == 4)
+    assert {node.clock.floor for node in cluster.nodes} == {cluster.of_type(messages.Quiesce)[0].message.stamp}
 
 
 def test_a_key_that_is_written_after_the_last_check_stays():
     cluster = cluster_of()
     set_and_delete(cluster)
     first = first_of(cluster)
-    drop = first.tombstones._drop
-
-    def write_and_drop():
-        first.put(b"k", b"again", ALL, Heard(), 0)
-        drop()
-
-    first.tombstones._drop = write_and_drop
+    until(cluster, lambda: len(cluster.of_type(messages.CheckReply)) == 4)
+    first.put(b"k", b"again", ALL, Heard(), 0)
+    cluster.run()
+    assert not cluster.of_type(messages.DropTombstones)
     until(cluster, lambda: first.tombstones.rounds)
+    assert cluster.of_type(messages.DropTombstones)
     assert {versions.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}

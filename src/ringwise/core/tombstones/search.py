@@ -1,0 +1,225 @@
+"""Finds the dead records for the next round of the collector (V8), page by page.
+
+Every owner goes through its index of deaths (S9), because it may be the first owner later. It reads a dead record once, when
+that is due (storage/summaries/remains.py). So the work follows the dead keys, and not the living ones.
+
+A record that is found and not collected is due again later. So the search may forget its finds at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from math import inf
+from operator import and_
+
+from ringwise.core.cluster.first_live_owner import is_first
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.replaced_types import replaced_types
+from ringwise.core.data.keys import extra_room_of
+from ringwise.core.local.interface import DueCallback
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.timers import SOON
+from ringwise.core.tombstones.expired_fields import ExpiredFields
+from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
+from ringwise.core.tombstones.pace import PAGE_NAMES, CollectionPace
+from ringwise.core.tombstones.reclaimer import Candidate, Reclaimer
+from ringwise.core.tombstones.removed_members import RemovedMembers
+from ringwise.core.transfer.purges import Purges
+
+CALM_MS = 100.0  # until it asks again, if nothing is due
+CALM_SHARE = 0.1  # or up to so much of `collect_after_ms`, since few new records are due earlier
+FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
+PAGES_AT_ONCE = 2  # in a step
+# A round takes some seconds however small it is, because it waits for the disks twice. Writes during these waits make room for
+# more keys. Those during its work do not, or each round would be larger than the last, until its remains outgrew the cache.
+ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
+
+
+class Candidates:
+    """The dead records of a round, which were found under one epoch."""
+
+    def __init__(self, epoch: int) -> None:
+        self.epoch = epoch
+        self.records: set[DeadRecord] = set()  # to which no owner has objected
+        self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # also the others
+        self.room = ROUND_KEYS_MIN  # that is left, in usual keys
+        self.first_ms = 0.0  # when the first one was found
+
+    def add(self, record: DeadRecord, owners: Iterable[NodeId]) -> None:
+        self.records.add(record)
+        self.room -= 1 + extra_room_of(record[0])
+        for owner in owners:
+            self.by_owner.setdefault(owner, []).append(record)
+
+    def make_room(self, keys: int) -> None:
+        if self.records:
+            self.room = min(self.room + keys, ROUND_KEYS_MAX - len(self.records))
+
+
+class DeadRecordSearch(NodeProtocol):
+    """Searches the slots of which this node is the first owner."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        local: LocalTombstones,
+        fields: ExpiredFields,
+        purges: Purges,
+        reclaimer: Reclaimer,
+        pace: CollectionPace,
+        on_page: Callable[[], None],
+    ) -> None:
+        """`on_page` is called after each page."""
+        super().__init__(shared)
+        self._local, self._fields, self._purges, self._reclaimer = local, fields, purges, reclaimer
+        self._pace, self._on_page = pace, on_page
+        self._members = RemovedMembers(shared)
+        self.found = Candidates(0)  # for the next round
+        self.taken = Candidates(0)  # by the present round
+        self.postponed = 0  # the records of the last round, if it has failed or could not begin
+        self.postponed_for: list[NodeId] = []  # These members were the reason.
+        self.behind_ms = 0  # for so long the next entry of the index has been due
+        self._is_finding = False
+        self._was_index_last = False  # The last page was one of the index, and not of removed members.
+        self._next_index_ms = 0.0
+        self._found_ms = 0.0  # the last dead record
+        self._looks_left = 0  # entries of the index, in this step
+        self._first_owned: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
+        self._first_live: tuple[object, bytes] = None, b""  # It keeps the last result of `live_slots`.
+
+    # -- for the rounds
+
+    @property
+    def away(self) -> list[NodeId]:
+        """Returns the members without which no round begins."""
+        return self._reclaimer.absent or sorted(self._topology.bootstrapping)
+
+    def take(self) -> Candidates:
+        """Returns the records for a round. The search leaves them out until `give_back`."""
+        self.taken, self.found = self.found, Candidates(self._topology.epoch)
+        return self.taken
+
+    def give_back(self) -> None:
+        self.taken = Candidates(0)
+
+    def note_postponed(self, records: int, members: list[NodeId]) -> None:
+        """Notes that so many records have to wait, because of these members. With (0, []), none waits."""
+        self.postponed, self.postponed_for = records, members
+
+    def forget(self) -> None:
+        """Forgets what it has found for the next round."""
+        self.found = Candidates(self._topology.epoch)
+        self._members.waiting.clear()
+
+    # -- pages
+
+    @property
+    def next_page_ms(self) -> float:
+        """Returns when there is something to look at."""
+        return SOON if self._members.waiting else self._next_index_ms
+
+    @property
+    def due_ms(self) -> float:
+        """Returns when the search wants its next step."""
+        return inf if self._is_finding or self.found.room <= 0 else self.next_page_ms
+
+    def step(self, *, may_search: bool) -> None:
+        """Begins to look at the few pages of a step. Without `may_search`, it asks for no further page."""
+        self._looks_left = PAGES_AT_ONCE * self._pace.portion if may_search else 0
+        self._find()
+
+    def _find(self) -> None:
+        """Asks for the next page, if it is time: of the index, or of the members of collections that it has named."""
+        is_full = self.found.room <= 0 or not self._pace.may_work or self._fields.is_full
+        is_early = self._now.now_ms < self.next_page_ms or self._looks_left <= 0
+        if self._is_finding or is_full or is_early:
+            return
+        self._is_finding = True
+        epoch, is_held_up = self._topology.epoch, bool(self.postponed_for)
+        limit = PAGE_NAMES if is_held_up else self._pace.portion
+        index_waits = self._was_index_last or self._members.is_full or self._now.now_ms < self._next_index_ms
+        self._was_index_last = not (self._members.waiting and index_waits)
+        then, on_living = partial(self._add_page, epoch), partial(self._add_collection, epoch)
+        if not self._was_index_last:
+            self._members.find(limit, partial(self._add_members, epoch))
+        elif self.away:
+            self._find_in_outage(limit, then, on_living)
+        else:
+            self._local.find_due(limit, self._own_slots(), is_held_up, then, on_living)
+
+    def _find_in_outage(
+        self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
+    ) -> None:
+        """Gives the dead records of a page to the reclaimer, because no round can begin."""
+        candidates, since_ms = list[Candidate | None](), self._now.wall_ms - self._config.collect_after_ms
+
+        def found(_page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+            self._reclaimer.add(list(filter(None, candidates)))
+            then([], looked, next_ms)
+
+        def on_dead(row_key: bytes, record: bytes) -> None:
+            candidates.append(Candidate.of(row_key, record, since_ms))
+
+        self._local.find_due(min(limit, PAGE_NAMES // 2), self.live_slots(), True, found, on_living, on_dead)
+
+    def _add_collection(self, epoch: int, row_key: bytes, state: IndexedCollection) -> None:
+        """Has the dead parts of a living collection removed."""
+        if 0 < state.totals.first_expiry_ms <= self._now.wall_ms - self._config.collect_after_ms:
+            self._fields.add(row_key)
+        if state.removed.size and epoch == self.found.epoch:
+            self._members.add(row_key, state)
+        if replaced_types(state):
+            self._purges.drop_replaced_types(slot_of_row(row_key), row_key)
+
+    def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+        self._add_found(epoch, [(slot_of_row(row_key), (row_key, digest, None)) for row_key, digest in page], looked)
+        late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
+        self.behind_ms = max(0, late_ms)
+        calm_ms = max(CALM_MS, min(-late_ms, CALM_SHARE * self._config.collect_after_ms)) if late_ms < 0 else 0.0
+        self._next_index_ms = self._now.now_ms + calm_ms
+        self._find()
+        self._on_page()
+
+    def _add_members(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
+        self._add_found(epoch, records, looked)
+        if records and self.away:  # These are enough for `status` to name that member.
+            self._members.waiting.clear()
+        self._find()
+        self._on_page()
+
+    def _add_found(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
+        """Ends a page. Each of its `records` comes with its slot."""
+        self._is_finding = False
+        self._looks_left -= max(looked, self._pace.portion)
+        now_ms, found, before = self._now.now_ms, self.found, len(self.found.records)
+        owners, taken = self._topology.owners, self.taken.records
+        for slot, record in records if epoch == found.epoch == self._topology.epoch else ():
+            self._found_ms = now_ms
+            if record not in taken and record not in found.records:
+                found.add(record, owners[slot])
+        if not before:
+            found.first_ms = now_ms
+        if now_ms > self._found_ms + FORGET_INTERVALS * self._config.collect_interval_ms + 1000:
+            self.note_postponed(0, [])
+        self._pace.pay(len(found.records) - before, looked)
+
+    # -- slots
+
+    def _own_slots(self) -> bytes:
+        """Returns a byte for each slot: 1 if this node is its first owner. Of a slot that moves, nothing is collected (T4)."""
+        topology, me = self._topology, self._peers.me
+        if self._first_owned[0] != topology.epoch:
+            still = topology.slots_where(lambda replicas: not replicas.moves)
+            first = topology.owners.where(lambda owners: owners[0] == me)
+            self._first_owned = topology.epoch, bytes(map(and_, first, still)) if 0 in still else first
+        return self._first_owned[1]
+
+    def live_slots(self) -> bytes:
+        """Returns a byte for each slot: 1 if this node is its first live owner."""
+        if self._first_live[0] != (state := (self._topology.epoch, self.away)):
+            me, is_up = self._peers.me, self._peers.is_up
+            self._first_live = state, self._topology.serving.where(lambda owners: is_first(owners, me, is_up))
+        return self._first_live[1]
