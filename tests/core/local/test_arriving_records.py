@@ -34,6 +34,10 @@ def hop_until(scene, kind):
     """Stops when another owner has got a message of this kind, and has not answered it."""
     scene.do_trace(kind)
     for _ in range(100):
+        scene.now_ms += 5
+        for node in scene.nodes:
+            scene.begin(node)
+            node.run_timers()
         scene.hop()
         if any(line.endswith(kind) for line in scene.output):
             scene.output, scene.traced = [], ()
@@ -53,6 +57,27 @@ def test_a_later_write_of_the_node_gets_a_greater_stamp(way):
     third.store.writes_pages = way == "pages"
     play(scene, "c> RW.AT strong SCARD k" if way == "read" else f"c> RW.REPAIR SLOT {SLOT}", "tick 100")
     assert count_at_c(scene) and third.clock.last >= versions.max_stamp(third.store.records[ROW])
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_catching_up_keeps_a_write_that_comes_meanwhile(level):
+    """V10: a linearizable record sets it aside, and it takes effect as a late write."""
+    scene = missed_by_c(f"RW.AT {level} SADD k {MANY}")
+    play(scene, "drop c>* Write", "c> RW.AT one SADD k early")  # A node without a record would get a whole one.
+    scene.send("c", f"RW.REPAIR SLOT {SLOT}")
+    hop_until(scene, "Fetch")
+    assert play(scene, "hold ab>c", "c> RW.AT one SADD k meanwhile", "tick 50") == ["c< 1"]
+    play(scene, "deliver")
+    scene.until(lambda: count_at_c(scene) >= 200)
+    play(scene, "heal", "settle")
+    assert play(scene, "c> RW.AT all SISMEMBER k meanwhile", "tick 200") == ["c< 1"]
+
+
+def test_the_repair_of_a_read_keeps_a_write_that_comes_meanwhile():
+    scene = missed_by_c("SADD k x")
+    assert play(scene, "cut a>c", "hold b>c", "c> RW.AT strong SISMEMBER k x", "heal", "drop a>b Write") == []
+    assert play(scene, "a> RW.AT one SADD k meanwhile") == ["a< 1"]
+    assert play(scene, "deliver") == ["c< 1"] and count_at_c(scene) == 2
 
 
 def test_catching_up_loads_a_record_that_has_left_the_memory():
