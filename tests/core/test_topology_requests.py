@@ -410,7 +410,7 @@ def test_a_scan_that_an_owner_refuses_as_stale_begins_again_with_its_document() 
     (page,) = pages
     assert isinstance(page, Page) and [key for key, _ in page.found] == [b"new"] and not page.cursor
     cluster.pass_time(NodeConfig().request_timeout_ms + 1)
-    assert first.is_up(second.id) and not first.scans._requests
+    assert first.is_up(second.id) and not first.fibers.waiting
 
 
 def test_a_scan_whose_owner_never_sends_its_document_ends_at_its_deadline() -> None:
@@ -420,9 +420,9 @@ def test_a_scan_whose_owner_never_sends_its_document_ends_at_its_deadline() -> N
     pages: list[Page | Failure] = []
     first.scan(0, 100, QUORUM, pages.append)
     cluster.step(first)
-    (asked,) = first.scans._requests.values()
+    (asked,) = first.peers.unanswered(second.id)
     first.receive(cluster.links[first.id, second.id], ScanReply(asked.id, 0, [], messages.STALE))
     cluster.pass_time(50)
     assert not pages
     cluster.pass_time(NodeConfig().request_timeout_ms)
-    assert isinstance(pages[0], QuorumNotReached) and not first.scans._requests
+    assert isinstance(pages[0], QuorumNotReached) and not first.fibers.waiting

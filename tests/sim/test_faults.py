@@ -36,6 +36,8 @@ from ringwise.core.gossip.membership import Membership
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import Handover, HintedHandoff, OwnerHints
+from ringwise.core.keyspace import scan as scan_module
+from ringwise.core.keyspace.name_round import Listings, Need
 from ringwise.core.keyspace.scan import ScanCoordinator
 from ringwise.core.node import Node
 from ringwise.core.operations.table import OPERATIONS
@@ -293,25 +295,18 @@ def key_on_disk_taken_for_absent(patch: Patch) -> None:
 
 def scan_of_one_owner(patch: Patch) -> None:
     """R9: the page has the names of one owner, whatever the level."""
-    ask = ScanCoordinator._ask
-
-    def ask_one(self: ScanCoordinator, request: Any) -> None:
-        request.needs = [(owners, 1) for owners, _ in request.needs]
-        ask(self, request)
-
-    patch.setattr(ScanCoordinator, "_ask", ask_one)
+    patch.setattr(scan_module, "Need", lambda owners, _answers: Need(owners, 1))
 
 
 def page_to_the_last_end(patch: Patch) -> None:
     """R9: the page ends where the last answer ends, and skips keys that did not fit into another answer."""
-    add = ScanCoordinator._add
+    add = Listings.add
 
-    def furthest(self: ScanCoordinator, request: Any, owner: bytes, names: Any, end: int) -> None:
-        before = request.end if request.answered else 0
-        add(self, request, owner, names, end)
-        request.end = max(before, end)
+    def furthest(self: Listings, owner: bytes, listed: Any) -> None:
+        add(self, owner, listed)
+        self.end = max(self.ends.values())
 
-    patch.setattr(ScanCoordinator, "_add", furthest)
+    patch.setattr(Listings, "add", furthest)
 
 
 def cursor_one_too_far(patch: Patch) -> None:

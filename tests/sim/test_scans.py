@@ -3,7 +3,7 @@
 import pytest
 from tests.sim.day import KEYS, Day
 
-from ringwise.core.keyspace.scan import ScanCoordinator
+from ringwise.core.keyspace.name_round import Listings
 from ringwise.sim.small_ring import small_ring
 
 
@@ -44,13 +44,13 @@ def test_two_dead_copies_that_merge_into_a_live_key_are_found(skipping, monkeypa
 @pytest.mark.parametrize("memtable_bytes", [10_000, 1_000_000])
 def test_owners_name_only_the_keys_that_match_and_a_page_looks_further(memtable_bytes, monkeypatch):
     monkeypatch.setattr("ringwise.storage.walks.walk.LARGE", 5)
-    day, named, add = Day(memtable_bytes=memtable_bytes), set(), ScanCoordinator._add_listed
+    day, named, add = Day(memtable_bytes=memtable_bytes), set(), Listings.add
     first, menus = day.machines[0], [b"menu:1", b"menu:2", b"menu:{t}"]
     for key in [*map(bytes.decode, menus), "menu:gone", *(f"{{t}}{number}" for number in range(30))]:
         assert day.call(first, "SET", key, 1) == b"OK"
         day.wait(10)
     day.call(first, "DEL", "menu:gone")
-    monkeypatch.setattr(ScanCoordinator, "_add_listed", lambda *given: named.update(given[3].keys) or add(*given))
+    monkeypatch.setattr(Listings, "add", lambda *given: named.update(given[2].keys) or add(*given))
     for level in ("quorum", "all"):
         assert sorted(day.call(first, "RW.AT", level, "KEYS", "menu:*")) == menus
     for options in ((), ("TYPE", "string")):

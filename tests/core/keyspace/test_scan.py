@@ -153,7 +153,7 @@ def test_keys_with_one_position_are_on_one_page(monkeypatch: pytest.MonkeyPatch)
         return slot << POSITION_BITS | key[-1]
 
     monkeypatch.setattr("tests.core.nodes.position_of", position)
-    monkeypatch.setattr("ringwise.core.keyspace.scan.position_of", position)
+    monkeypatch.setattr("ringwise.core.keyspace.name_round.position_of", position)
     monkeypatch.setattr("ringwise.core.keyspace.scan.FIRST_READS", 2)
     monkeypatch.setattr("ringwise.core.keyspace.scan.PAGE_BYTES", 1)
     cluster = Cluster()
@@ -251,7 +251,7 @@ def test_another_owner_is_asked_when_one_is_slow_and_late_answers_are_ignored() 
     assert len(request.page.found) == 10
     cluster.stores[2].walked()
     cluster.run()
-    assert len(request.outcomes) == 1 and not cluster.nodes[0].scans._requests
+    assert len(request.outcomes) == 1 and not cluster.nodes[0].fibers.waiting
 
 
 def test_a_scan_that_reaches_no_quorum_says_so() -> None:
@@ -391,7 +391,7 @@ def test_an_unexpected_answer_changes_nothing() -> None:
     node = cluster.nodes[0]
     link = cluster.links[node.id, cluster.nodes[1].id]
     node.receive(link, messages.ScanReply(99, END, [b"k"], 0))
-    assert not node.scans._requests
+    assert not node.fibers.waiting
 
 
 def with_a_straggler(size=3):
@@ -438,7 +438,7 @@ def test_that_owner_still_counts_if_there_is_no_quorum_without_it(fault):
         cluster.run()
         cluster.pass_time(NodeConfig().hedge_ms)
     (page,) = pages
-    assert page.cursor and not page.found and not cluster.nodes[0].scans._requests
+    assert page.cursor and not page.found and not cluster.nodes[0].fibers.waiting
 
 
 def test_a_quorum_without_that_owner_may_be_as_slow_as_the_first_one():

@@ -3,6 +3,7 @@
     scan(cursor, count) ─▶ R owners of every slot name their keys after the cursor ─▶ the page ends with the shortest answer
         ─▶ ordinary reads (reads/read.py) leave out the keys that were deleted ─▶ done(Page)
 
+Each page is a job. name_round.py asks the owners, and key_lister.py answers there.
 If the client wants only names, a key on which the owners agree needs no read (verdicts.py).
 
 A cursor is a position (core/data/keys.py): the slot of a key, and the first bits of its hash. Slots count from the first one of
@@ -17,36 +18,30 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable
 from functools import partial
-from heapq import nsmallest
-from itertools import compress, islice
+from itertools import islice
 from typing import NamedTuple, TypeAlias
-
-from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
+from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import head_of, size_of, state_of
-from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
+from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.glob import EVERY_KEY, matcher
-from ringwise.core.keyspace.verdicts import ByOwner, DeadCopies, Names, agreed, verdict_on
-from ringwise.core.local.pending_rows import keys_in
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.peers import messages
-from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
-from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.jobs.job import Job, never
+from ringwise.core.keyspace.key_lister import KeyLister
+from ringwise.core.keyspace.name_round import Listings, NameRound, Need
+from ringwise.core.keyspace.verdicts import Names, agreed
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.peers.messages import NodeId, Scan
 from ringwise.core.replication.reads.pending import waits_for_transactions
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Collector, Then
-from ringwise.core.slices import paced
 
 # With more members than this, a page asks only the owners of some slots, so that it does not disturb all of them.
 MEMBERS_ASKED_MAX = 8
@@ -56,8 +51,6 @@ FIRST_READS = 32
 PAGE_BYTES = 1024 * 1024
 # Someone may create many keys with one position, which all belong on one page. Only so many of them are read in a turn.
 SAME_POSITION_READS = 256
-# An owner is a straggler if all other answers reach so many times as far, because they skip slots that it cannot skip yet.
-STRAGGLER_FACTOR = 4
 
 
 class Page(NamedTuple):
@@ -71,73 +64,26 @@ class Page(NamedTuple):
 Done: TypeAlias = Callable[[Page | Failure], None]
 
 
-@dataclass(eq=False)
-class _PageInProgress:
-    start: int  # a position
-    count: int
-    level: Level
-    done: Done
-    deadline_ms: float
+class _Query(NamedTuple):
+    """What a client asks of a page."""
+
     bucket: Bucket
-    is_judged: bool
+    start: int  # a position
+    count_max: int  # of the names from each owner
+    level: Level
     pattern: bytes
-    unskipped: list[int] = field(default_factory=list)  # Owners have to name the dead keys of these slots.
-    had_straggler: bool = False  # A page is tried only once without a straggler.
-    alive: set[bytes] = field(default_factory=set)  # keys that need no read
-    changing: set[bytes] = field(default_factory=set)  # An owner has named these keys as pending (R21).
-    unread: Names = field(default_factory=list)
-    end: int = 0  # the position at which `unread` ends
-    position: int = -1  # of the last key that was read
-    found: list[tuple[bytes, bytes]] = field(default_factory=list)
-    size: int = 0  # bytes of the records that were read
-
-
-@dataclass(eq=False)
-class _NameRequest(Request):
-    """Asks owners for the keys of a page."""
-
-    scans: ScanCoordinator
-    page: _PageInProgress
-    needs: list[tuple[tuple[NodeId, ...], int]]  # the sets of owners of the slots, and how many of each must answer
-    end: int  # where the shortest answer ends
-    id: int
-    epoch: int
-    started_ms: float
-    prefix: bytes  # the incarnation of the bucket
-    question: messages.Scan
-    frame: bytes
-    straggler: NodeId | None  # This owner is left out of `needs`.
-    hedge_ms: float
-    dead: DeadCopies = field(default_factory=DeadCopies)
-    names: dict[bytes, int] = field(default_factory=dict)  # their positions
-    verdicts: ByOwner = field(default_factory=dict)
-    asked: set[NodeId] = field(default_factory=set)
-    pending: set[NodeId] = field(default_factory=set)
-    answered: dict[NodeId, int] = field(default_factory=dict)  # Each answer ends at this position.
-    hedges: int = 0
-
-    def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, ScanReply) and link.peer in self.pending:
-            self.scans.receive(self, link, message)
-
-    def lost(self, peer: NodeId) -> None:
-        self.pending.discard(peer)
-        self.scans.ask_more(self)
+    is_judged: bool  # The owners add their verdicts, so that a key on which they agree needs no read.
 
 
 class ScanCoordinator(NodeProtocol):
-    """Coordinates scans, on any node, and names this node's keys to other coordinators."""
+    """Coordinates scans, on any node."""
 
     def __init__(self, shared: SharedState, forming: Forming, reads: ReadCoordinator) -> None:
         super().__init__(shared)
         self._forming = forming
-        self._me = self._peers.me
         self._reads = reads
-        self._requests: dict[int, _NameRequest] = {}  # unanswered, by id
-        self._deadlines = self._timers.watch(self._requests, self._config.hedge_ms, self._check)
-        self._rotation = 0  # spreads the requests over the owners
-        # As many names as fit into a frame. The store ends a page of long ones earlier.
-        self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
+        self.lister = KeyLister(shared)
+        self._pages = 0  # Their number spreads the questions over the owners.
 
     def scan(
         self,
@@ -160,321 +106,182 @@ class ScanCoordinator(NodeProtocol):
             done(Page(0, []))
             return
         start = cursor + (bucket.slots.start << POSITION_BITS)
-        deadline_ms = self._now.now_ms + self._timeout_ms
-        count = max(1, min(count, self.count_max))
+        count = max(1, min(count, self.lister.count_max))
         is_judged = names_only and not (level.repair or level.linearizable)  # R3: these reads wait for the disks
-        self._begin(_PageInProgress(start, count, level, done, deadline_ms, bucket, is_judged, pattern))
+        query = _Query(bucket, start, count, level, pattern, is_judged)
+        # V8: a scan writes no record back. Its reads are requests, for which quiescence waits by itself.
+        self._shared.jobs.start(partial(self._make_page, query, done), holds_records=never)
 
-    # -- names
+    def _make_page(self, query: _Query, done: Done, job: Job) -> None:
+        self._pages += 1
+        outcome: Page | Failure
+        try:
+            listings = _NameFinder(self._shared, job, query, self.lister, self._pages).find()
+            outcome = _PageReader(self._shared, job, query, self._reads, listings).read(self.lister.count_max)
+        except Failure as error:
+            outcome = error.with_traceback(None)  # The traceback would form a circle with this frame.
+        done(outcome)
 
-    def _begin(self, page: _PageInProgress, straggler: NodeId | None = None, hedge_delay_ms: float = 0.0) -> None:
-        topology = self._topology
-        first, last = page.start >> POSITION_BITS, page.bucket.slots.stop
+
+class _NameFinder(NodeProtocol):
+    """Finds the names for one page. Mostly, this takes one round."""
+
+    def __init__(self, shared: SharedState, job: Job, query: _Query, lister: KeyLister, rotation: int) -> None:
+        super().__init__(shared)
+        self._job, self._query, self._lister, self._rotation = job, query, lister, rotation
+        self._deadline_ms = self._now.now_ms + self._timeout_ms
+        self._unskipped: list[int] = []  # Owners have to name the dead keys of these slots.
+
+    def find(self) -> Listings:
+        """Returns the answers of enough owners. Raises a Failure if the level cannot be reached."""
+        had_straggler = False  # A page is tried only once without a straggler.
+        while True:
+            began_ms = self._now.now_ms
+            end, needs = self._plan()
+            listings = self._ask(end, needs)
+            if listings is not None and not had_straggler and (straggler := self._straggler(listings, needs)):
+                had_straggler = True
+                # While a node takes its hints, all answers are slow. So the first round sets the pace for the second.
+                listings = self._ask_without(straggler, end, needs, 2 * (self._now.now_ms - began_ms))
+            if listings is not None:
+                if not (in_doubt := listings.slots_in_doubt()):
+                    return listings
+                self._unskipped += in_doubt
+
+    def _plan(self) -> tuple[int, list[Need]]:
+        """Returns the position at which the page ends at the latest, and which owners have to answer for its slots."""
+        topology, bucket, level = self._topology, self._query.bucket, self._query.level
+        topology.check_member(self._peers.me)
+        bucket.check()
+        first, last = self._query.start >> POSITION_BITS, bucket.slots.stop
         if len(topology.members) > MEMBERS_ASKED_MAX:
             last = min(last, first + SLOTS_ASKED)
-        needs: list[tuple[tuple[NodeId, ...], int]] = []
-        try:
-            topology.check_member(self._me)
-            page.bucket.check()
-            for number in sorted(set(topology.owner_set[first:last])) if len(topology.sets) > 1 else [0]:
-                page.level.check(len(topology.sets[number].owners))
-                replicas = topology.in_scope(number, page.level.read_scope)
-                if page.level.sloppy:
-                    replicas = topology.reachable(number, page.level.read_scope, self._peers.is_up)
-                needs += [(part.serving, part.needed(page.level.r)) for part in replicas.groups]
-        except Failure as error:
-            page.done(error)
-            return
-        if straggler is not None:
-            needs = [(tuple(owner for owner in owners if owner != straggler), need) for owners, need in needs]
-        number, epoch, prefix, end = self._peers.next_id(), topology.epoch, page.bucket.prefix, last << POSITION_BITS
-        question = messages.Scan(
-            number, epoch, prefix, page.start, end, page.count, page.is_judged, page.pattern, page.unskipped
-        )
-        now_ms, frame, hedge_ms = self._now.now_ms, encode(question), self._config.hedge_ms + hedge_delay_ms
-        self._ask(
-            _NameRequest(self, page, needs, end, number, epoch, now_ms, prefix, question, frame, straggler, hedge_ms)
-        )
-
-    def _ask(self, request: _NameRequest) -> None:
-        self._requests[request.id] = request
-        self._deadlines.note_new()
-        if any(self._me in owners for owners, _ in request.needs):
-            request.asked.add(self._me)
-            request.pending.add(self._me)
-            self._shared.pending_rows.after_loading(partial(self._list_own, request))
-        self.ask_more(request)
-
-    def _list_own(self, request: _NameRequest) -> None:
-        if request.id in self._requests and not self._list(request.question, partial(self._add_own, request)):
-            self._fail(request, Overloaded("scan", self._config.cold_queue_max))
-
-    def ask_more(self, request: _NameRequest, extra: int = 0) -> None:
-        """Asks as many further owners of each set as it needs, and `extra` ones; fails the page if too few can answer."""
-        if request.id not in self._requests:
-            return
-        self._rotation += 1
-        is_complete = True
-        for owners, need in request.needs:
-            answered = sum(owner in request.answered for owner in owners)
-            if answered >= need:
-                continue
-            is_complete = False
-            expected = answered + sum(owner in request.pending for owner in owners)
-            if expected < need + extra:
-                expected += self._ask_owners(request, owners, need + extra - expected)
-            if expected < need + (extra if request.straggler else 0):  # The last owner to hedge with is the straggler.
-                self._fail(request, ReadNotAnswered(needed=need, acknowledged=expected))
-                return
-        if is_complete:
-            self._read_names(request)
-
-    def _ask_owners(self, request: _NameRequest, owners: tuple[NodeId, ...], missing: int) -> int:
-        candidates = [owner for owner in self._peers.up(owners) if owner not in request.asked]
-        shift = self._rotation % len(candidates) if candidates else 0
-        count = 0
-        for owner in self._nearest(candidates[shift:] + candidates[:shift]):
-            if count == missing:
-                break
-            if self._peers.ask(owner, request, request.frame):
-                request.asked.add(owner)
-                request.pending.add(owner)
-                count += 1
-        return count
-
-    def _add_own(self, request: _NameRequest, listed: ScanReply) -> None:
-        request.pending.discard(self._me)
-        self._add_listed(request, self._me, listed)
-
-    def _add_listed(self, request: _NameRequest, owner: NodeId, listed: ScanReply) -> None:
-        if not listed.refused:
-            slot_of, earlier = request.page.bucket.slot_of, request.names
-            names = {key: position_of(slot_of(key), key) for key in request.dead.add(listed) if key not in earlier}
-            request.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
-            request.page.changing.update(listed.keys[len(listed.keys) - listed.pending :])
-            self._add(request, owner, names, listed.end)
-        self.ask_more(request)
-
-    def _add(self, request: _NameRequest, owner: NodeId, names: dict[bytes, int], end: int) -> None:
-        request.answered[owner] = end
-        request.names.update(names)
-        request.end = min(request.end, end)
-
-    def receive(self, request: _NameRequest, link: Link, message: ScanReply) -> None:
-        """An owner has named its keys, or refuses."""
-        peer = link.peer
-        sync_topology(self._peers, self._topology, link, {message.refused})
-        if message.refused == messages.BEHIND:
-            self._peers.ask(peer, request, request.frame)
-            return
-        self._peers.answered(peer, message.id)
-        if message.refused == messages.STALE:  # it sends its topology, and then the page begins again
-            return
-        request.pending.discard(peer)
-        self._add_listed(request, peer, message)
-
-    def apply_topology(self, change: TopologyChange) -> None:
-        """T5: asks again for names that other owners have now."""
-        for request in list(self._requests.values()):
-            if self._is_old(request):
-                del self._requests[request.id]
-                self._begin(request.page)
-
-    def _is_old(self, request: _NameRequest) -> bool:
-        return request.epoch < self._topology.changed_max or request.prefix not in self._buckets.live
-
-    def _straggler_of(self, request: _NameRequest) -> NodeId | None:
-        """Returns the owner that alone keeps the page short, if the others that are up make a quorum."""
-        ends, page = request.answered, request.page
-        if len(ends) < 2:
-            return None
-        shortest, second = nsmallest(2, ends, key=ends.__getitem__)
-        is_straggler = (
-            STRAGGLER_FACTOR * (ends[shortest] - page.start) < ends[second] - page.start
-            and request.dead.any_skipped(map(page.bucket.slot_of, request.verdicts[shortest]))
-            and all(sum(map(self._peers.is_up, {*owners} - {shortest})) >= need for owners, need in request.needs)
-        )
-        return shortest if is_straggler else None
-
-    # -- records
-
-    def _read_names(self, request: _NameRequest) -> None:
-        del self._requests[request.id]
-        page = request.page
-        if not page.had_straggler and (straggler := self._straggler_of(request)) is not None:
-            page.had_straggler, page.deadline_ms = True, self._now.now_ms + self._timeout_ms
-            # While a node takes its hints, all answers are slow. So the first round sets the pace for the second.
-            self._begin(page, straggler, 2 * (self._now.now_ms - request.started_ms))
-            return
-        in_doubt = request.dead.slots_in_doubt(page.bucket.slot_of, request.end)
-        if in_doubt or self._is_old(request):
-            page.unskipped += in_doubt
-            self._begin(page)
-            return
-        page.end = request.end
-        page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
-        if page.pattern != EVERY_KEY:  # Owners name all keys of pending transactions, whatever the pattern.
-            matches = matcher(page.pattern)
-            page.unread = [name for name in page.unread if matches(name[1])]
-        if page.is_judged:
-            page.alive = agreed(page.unread, request.verdicts, self._topology)
-        self._read(page, FIRST_READS)
-
-    def _read(self, page: _PageInProgress, count: int) -> None:
-        """Reads the next keys, or ends the page."""
-        names = page.unread
-        if not names or (page.size >= PAGE_BYTES and names[0][0] != page.position):
-            end, slots = names[0][0] if names else page.end, page.bucket.slots
-            is_last = end >= slots.stop << POSITION_BITS
-            page.done(Page(0 if is_last else end - (slots.start << POSITION_BITS), page.found))
-            return
-        unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in page.alive), count))
-        taken = unjudged[-1] + 1 if len(unjudged) == count else len(names)
-        batch, page.unread, keys = names[:taken], names[taken:], [names[at][1] for at in unjudged]
-        page.position = batch[-1][0]
-
-        def read_copies(index: int, error: Failure) -> None:
-            key, level, topology = keys[index], page.level, self._topology
-            replicas = topology.in_scope(topology.owner_set[page.bucket.slot_of(key)], level.read_scope)
-            if key in page.changing and waits_for_transactions(level, replicas):  # The copies may lack the change.
-                reads.failed(index, error)
+        needs = []
+        for number in sorted(set(topology.owner_set[first:last])) if len(topology.sets) > 1 else [0]:
+            level.check(len(topology.sets[number].owners))
+            if level.sloppy:
+                replicas = topology.reachable(number, level.read_scope, self._peers.is_up)
             else:
-                self._reads.get(key, level, reads, index, page.bucket, ordered=False, raw=True)
+                replicas = topology.in_scope(number, level.read_scope)
+            needs += [Need(part.serving, part.needed(level.r)) for part in replicas.groups]
+        return last << POSITION_BITS, needs
 
-        if not keys:
-            page.found += [(key, b"") for _, key in batch]
-            self._read(page, count)
-            return
-        reads = _Reads(len(keys), partial(self._add_records, page, batch), read_copies, self._now.wall_ms)
-        for index, key in enumerate(keys):
-            self._reads.get(key, page.level, reads, index, page.bucket)
+    def _ask(self, end: int, needs: list[Need], delay_ms: float = 0.0, *, must_hedge: bool = False) -> Listings | None:
+        """Runs one round, and returns or raises as `NameRound.run` does. Its answers may take `delay_ms` longer than usual."""
+        bucket, start, count, _, pattern, is_judged = self._query
+        request_id, epoch = self._peers.next_id(), self._topology.epoch
+        message = Scan(request_id, epoch, bucket.prefix, start, end, count, is_judged, pattern, self._unskipped)
+        one_round = NameRound(self._shared, self._job, self._lister, bucket, message, needs, self._rotation)
+        # A round that begins late still gets the usual time of an answer.
+        deadline_ms = max(self._deadline_ms, self._now.now_ms + self._config.hedge_ms)
+        try:
+            return one_round.run(self._config.hedge_ms + delay_ms, deadline_ms, must_hedge=must_hedge)
+        finally:
+            self._job.close_questions()
 
-    def _add_records(self, page: _PageInProgress, batch: Names, reads: _Reads) -> None:
-        if reads.failures:
-            page.done(reads.failures.popitem()[1])
-            return
-        wall_ms = self._now.wall_ms
-        page.size += reads.size
-        records = iter(reads.records)
-        for _, key in batch:
-            if key in page.alive:
-                page.found.append((key, b""))
-            elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
-                page.found.append((key, record))
-            elif reads.sloppy:  # owners have gone since they named the key, and the one that is left may have missed it
-                page.done(ReadNotAnswered(needed=2, acknowledged=1))
-                return
-        if page.unread and page.unread[0][0] == page.position:
-            self._timers.after(0, partial(self._read, page, SAME_POSITION_READS))
-            return
-        mean = reads.size // len(reads.records) + 1
-        self._read(page, min(self.count_max, max(1, (PAGE_BYTES - page.size) // mean)))
+    def _straggler(self, listings: Listings, needs: list[Need]) -> NodeId | None:
+        """Returns the owner that alone keeps the page short, if the others that are up make a quorum."""
+        if (straggler := listings.straggler(self._query.start)) is None:
+            return None
+        others = _without(straggler, needs)
+        return straggler if all(sum(map(self._peers.is_up, owners)) >= answers for owners, answers in others) else None
 
-    # -- for other coordinators
+    def _ask_without(self, straggler: NodeId, end: int, needs: list[Need], delay_ms: float) -> Listings | None:
+        """Runs a round without one owner. Returns None if all owners have to be asked again, who then get a new deadline."""
+        self._deadline_ms = self._now.now_ms + self._timeout_ms
+        try:
+            # If there is no other owner to hedge with, the straggler is the last one.
+            return self._ask(end, _without(straggler, needs), delay_ms, must_hedge=True)
+        except Failure:
+            self._deadline_ms = self._now.now_ms + self._timeout_ms
+            return None
 
-    def name_keys(self, link: Link, message: messages.Scan) -> None:
-        """Answers with the keys that this node has, deleted ones included."""
-        self._shared.pending_rows.after_loading(partial(self._name_keys, link, message))
 
-    def _name_keys(self, link: Link, message: messages.Scan) -> None:
-        topology = self._topology
-        first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
-        reply = partial(self._reply, link, message.id)
-        refused = 0
-        if message.epoch > topology.epoch:
-            refused = messages.BEHIND
-        elif message.bucket not in self._buckets.live or (
-            message.epoch < topology.changed_max
-            and message.epoch < max(islice(topology.changed, first, last + 1), default=0)
-        ):
-            refused = messages.STALE
-        elif not self._list(message, reply):
-            refused = messages.OVERLOADED
-        if refused:
-            self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
+def _without(node: NodeId, needs: list[Need]) -> list[Need]:
+    return [Need(tuple(owner for owner in owners if owner != node), answers) for owners, answers in needs]
 
-    def _reply(self, link: Link, request_id: int, listed: ScanReply) -> None:
-        self._peers.post(link, encode(structs.replace(listed, id=request_id)))
 
-    def _list(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
-        """Lists this node's keys, in a reply without an id. False if too many walks wait."""
-        prefix, start, end, count = question.bucket, question.start, question.end, min(question.limit, self.count_max)
-        matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
-        damaged, wanted, roots = ScanReply(0, 0, [], messages.DAMAGED), bytearray(), dict[int, int]()
-        if self._pending_groups:  # They are noted before the walk, which may miss what is stored meanwhile.
-            then = partial(self._add_pending, question, self._shared.pending_rows.snapshot(), then)
+class _PageReader(NodeProtocol):
+    """Turns the names of the owners into a page, by reading the keys that may have been deleted."""
 
-        def named(names: Names | None, upto: int) -> None:
-            keys = [key for _, key in names or () if matches is None or matches(key)]
-            then(damaged if names is None else ScanReply(0, upto, keys, 0))
-
-        def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
-            if rows and matches is not None:
-                rows = [row for row in rows if matches(row[0][KEY_AT:])]
-            keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
-            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
-
-        if not question.judge:
-            return self._store.names(prefix, start, end, count, named)
-        if question.unskipped is not None:
-            wanted, end, roots = self._store.with_keys(prefix, start, end, count)
-            for slot in question.unskipped:
-                if roots.pop(slot, 0):
-                    wanted[slot] = 1
-        verdict = partial(verdict_on, self._now.wall_ms)
-        return self._store.judge(prefix, start, end, count, verdict, with_verdicts, bytes(wanted), matches)
-
-    def _add_pending(
-        self,
-        question: messages.Scan,
-        groups: Iterable[tuple[bytes, bytes]],
-        then: Callable[[ScanReply], None],
-        listed: ScanReply,
+    def __init__(
+        self, shared: SharedState, job: Job, query: _Query, reads: ReadCoordinator, listings: Listings
     ) -> None:
-        if listed.refused:
-            then(listed)
+        super().__init__(shared)
+        self._job, self._query, self._reads, self._listings = job, query, reads, listings
+        names = sorted([(position, key) for key, position in listings.positions.items() if position < listings.end])
+        if query.pattern != EVERY_KEY:  # Owners name all keys of pending transactions, whatever the pattern.
+            matches = matcher(query.pattern)
+            names = [name for name in names if matches(name[1])]
+        self._unread: Names = names
+        self._alive = (
+            agreed(names, listings.verdicts, self._topology) if query.is_judged else set()
+        )  # They need no read.
+        self._found: list[tuple[bytes, bytes]] = []
+
+    def read(self, reads_max: int) -> Page:
+        """Returns the page, for which it reads at most `reads_max` keys at once. Raises the Failure of a read."""
+        count, size = FIRST_READS, 0
+        while self._unread:
+            batch, keys = self._next_batch(count)
+            if not keys:
+                self._found += [(key, b"") for _, key in batch]
+                break
+            reads: _Reads = self._job.wait(partial(self._begin_reads, keys))
+            self._add_found(batch, reads)
+            size += reads.size
+            if self._unread and self._unread[0][0] == batch[-1][0]:  # Keys with one position are on the same page.
+                count = SAME_POSITION_READS
+                self._job.pause()
+            elif size >= PAGE_BYTES:
+                break
+            else:
+                mean = reads.size // len(keys) + 1
+                count = min(reads_max, max(1, (PAGE_BYTES - size) // mean))
+        return Page(self._next_cursor(), self._found)
+
+    def _next_batch(self, count: int) -> tuple[Names, list[bytes]]:
+        """Takes the next names, of which at most `count` need a read. Returns the names, and the keys to read."""
+        names, alive = self._unread, self._alive
+        unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in alive), count))
+        taken = unjudged[-1] + 1 if len(unjudged) == count else len(names)
+        self._unread = names[taken:]
+        return names[:taken], [names[at][1] for at in unjudged]
+
+    def _begin_reads(self, keys: list[bytes], done: Callable[[_Reads], None]) -> None:
+        reads = _Reads(len(keys), done, partial(self._read_copies, keys), self._now.wall_ms)
+        level, bucket = self._query.level, self._query.bucket
+        for index, key in enumerate(keys):
+            self._reads.get(key, level, reads, index, bucket)
+
+    def _read_copies(self, keys: list[bytes], reads: _Reads, index: int, error: Failure) -> None:
+        """Reads the copies of a key whose ordinary read has failed, unless they may lack the change of a transaction (R21)."""
+        key, level, bucket, topology = keys[index], self._query.level, self._query.bucket, self._topology
+        replicas = topology.in_scope(topology.owner_set[bucket.slot_of(key)], level.read_scope)
+        if key in self._listings.changing and waits_for_transactions(level, replicas):
+            reads.failed(index, error)
         else:
-            shared = self._shared
-            shared.fibers.start(lambda: then(shared.slices.run(self._with_pending, question, groups, listed)))
+            self._reads.get(key, level, reads, index, bucket, ordered=False, raw=True)
 
-    def _with_pending(
-        self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
-    ) -> ScanReply:
-        """R21: a key without a verdict is read, and that waits for its transaction. Many such keys end the page earlier."""
-        end, count = listed.end, max(1, min(question.limit, self.count_max))
-        pending = keys_in(groups, question.bucket, question.start, end)
-        if len(pending) > count:
-            end = nsmallest(count, paced(pending.values()))[-1] + 1
-        added = [key for key, position in paced(pending.items()) if position < end]
-        stays = [key not in pending for key in listed.keys]
-        keys, verdicts = [*compress(listed.keys, stays), *added], [*compress(listed.verdicts, stays)]
-        return structs.replace(listed, end=end, keys=keys, verdicts=verdicts, pending=len(added))
+    def _add_found(self, batch: Names, reads: _Reads) -> None:
+        """Adds the keys of a batch that exist. Raises a Failure if the reads do not tell."""
+        if reads.failures:
+            raise reads.failures.popitem()[1]
+        wall_ms, records = self._now.wall_ms, iter(reads.records)
+        for _, key in batch:
+            if key in self._alive:
+                self._found.append((key, b""))
+            elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
+                self._found.append((key, record))
+            elif (
+                reads.sloppy
+            ):  # Owners have gone since they named the key, and the one that is left may have missed it.
+                raise ReadNotAnswered(needed=2, acknowledged=1)
 
-    # -- deadlines
-
-    def _fail(self, request: _NameRequest, error: Failure) -> None:
-        """Fails the page, or begins it again with all owners and a new deadline if a straggler was left out."""
-        if self._requests.pop(request.id, None) is None:
-            return
-        if request.straggler is None:
-            request.page.done(error)
-        else:
-            request.page.deadline_ms = self._now.now_ms + self._timeout_ms
-            self._begin(request.page)
-
-    def _check(self, request: _NameRequest) -> float:
-        """Asks one more owner if answers are slow, and fails a page that is past its deadline."""
-        now_ms, hedge_ms = self._now.now_ms, request.hedge_ms
-        if now_ms >= request.page.deadline_ms:
-            need, answered = min(
-                ((need, sum(owner in request.answered for owner in owners)) for owners, need in request.needs),
-                key=lambda counts: counts[1] - counts[0],
-            )
-            self._fail(request, ReadNotAnswered(needed=need, acknowledged=answered))
-        elif now_ms - request.started_ms >= hedge_ms * (1 + request.hedges):
-            request.hedges += 1
-            self.ask_more(request, extra=1)
-        return min(request.page.deadline_ms, request.started_ms + hedge_ms * (1 + request.hedges))
+    def _next_cursor(self) -> int:
+        slots = self._query.bucket.slots
+        end = self._unread[0][0] if self._unread else self._listings.end
+        return 0 if end >= slots.stop << POSITION_BITS else end - (slots.start << POSITION_BITS)
 
 
 class _Reads(Collector):
@@ -484,7 +291,11 @@ class _Reads(Collector):
     """
 
     def __init__(
-        self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int, Failure], None], wall_ms: int
+        self,
+        count: int,
+        done: Callable[[_Reads], None],
+        read_copies: Callable[[_Reads, int, Failure], None],
+        wall_ms: int,
     ) -> None:
         self._wall_ms = wall_ms
         self.size = 0  # bytes of the whole records
@@ -509,7 +320,7 @@ class _Reads(Collector):
     def failed(self, index: int, error: Failure) -> None:
         if not (isinstance(error, ReadNotAnswered) or index in self._read_again):
             self._read_again.add(index)
-            self._read_copies(index, error)
+            self._read_copies(self, index, error)
             return
         super().failed(index, error)
 

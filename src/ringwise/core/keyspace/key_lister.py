@@ -1,0 +1,107 @@
+"""An owner lists the names of its keys for the page of a scan (R9). The coordinator's part begins in scan.py."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from heapq import nsmallest
+from itertools import compress, islice
+
+from msgspec import structs
+
+from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES
+from ringwise.core.glob import EVERY_KEY, matcher
+from ringwise.core.keyspace.verdicts import Names, verdict_on
+from ringwise.core.local.pending_rows import keys_in
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import ScanReply, encode
+from ringwise.core.slices import paced
+
+
+class KeyLister(NodeProtocol):
+    """Names the keys of this node, for its own scans and for those of other coordinators."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        # As many names as fit into a frame. The store ends a page of long ones earlier.
+        self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
+
+    def name_keys(self, link: Link, message: messages.Scan) -> None:
+        """Answers with the keys that this node has, deleted ones included."""
+        self._shared.pending_rows.after_loading(partial(self._name_keys, link, message))
+
+    def _name_keys(self, link: Link, message: messages.Scan) -> None:
+        topology = self._topology
+        first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
+        reply = partial(self._reply, link, message.id)
+        refused = 0
+        if message.epoch > topology.epoch:
+            refused = messages.BEHIND
+        elif message.bucket not in self._buckets.live or (
+            message.epoch < topology.changed_max
+            and message.epoch < max(islice(topology.changed, first, last + 1), default=0)
+        ):
+            refused = messages.STALE
+        elif not self.list_keys(message, reply):
+            refused = messages.OVERLOADED
+        if refused:
+            self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
+
+    def _reply(self, link: Link, request_id: int, listed: ScanReply) -> None:
+        self._peers.post(link, encode(structs.replace(listed, id=request_id)))
+
+    def list_keys(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
+        """Lists this node's keys, in a reply without an id. False if too many walks wait."""
+        prefix, start, end, count = question.bucket, question.start, question.end, min(question.limit, self.count_max)
+        matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
+        damaged, wanted, roots = ScanReply(0, 0, [], messages.DAMAGED), bytearray(), dict[int, int]()
+        if self._pending_groups:  # They are noted before the walk, which may miss what is stored meanwhile.
+            then = partial(self._add_pending, question, self._shared.pending_rows.snapshot(), then)
+
+        def named(names: Names | None, upto: int) -> None:
+            keys = [key for _, key in names or () if matches is None or matches(key)]
+            then(damaged if names is None else ScanReply(0, upto, keys, 0))
+
+        def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
+            if rows and matches is not None:
+                rows = [row for row in rows if matches(row[0][KEY_AT:])]
+            keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
+            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
+
+        if not question.judge:
+            return self._store.names(prefix, start, end, count, named)
+        if question.unskipped is not None:
+            wanted, end, roots = self._store.with_keys(prefix, start, end, count)
+            for slot in question.unskipped:
+                if roots.pop(slot, 0):
+                    wanted[slot] = 1
+        verdict = partial(verdict_on, self._now.wall_ms)
+        return self._store.judge(prefix, start, end, count, verdict, with_verdicts, bytes(wanted), matches)
+
+    def _add_pending(
+        self,
+        question: messages.Scan,
+        groups: Iterable[tuple[bytes, bytes]],
+        then: Callable[[ScanReply], None],
+        listed: ScanReply,
+    ) -> None:
+        if listed.refused:
+            then(listed)
+        else:
+            shared = self._shared
+            shared.fibers.start(lambda: then(shared.slices.run(self._with_pending, question, groups, listed)))
+
+    def _with_pending(
+        self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
+    ) -> ScanReply:
+        """R21: a key without a verdict is read, and that waits for its transaction. Many such keys end the page earlier."""
+        end, count = listed.end, max(1, min(question.limit, self.count_max))
+        pending = keys_in(groups, question.bucket, question.start, end)
+        if len(pending) > count:
+            end = nsmallest(count, paced(pending.values()))[-1] + 1
+        added = [key for key, position in paced(pending.items()) if position < end]
+        stays = [key not in pending for key in listed.keys]
+        keys, verdicts = [*compress(listed.keys, stays), *added], [*compress(listed.verdicts, stays)]
+        return structs.replace(listed, end=end, keys=keys, verdicts=verdicts, pending=len(added))
