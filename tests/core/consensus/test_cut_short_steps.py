@@ -3,6 +3,7 @@
 import pytest
 from tests.core.consensus.wiretap import STEPS, Wiretap
 from tests.core.nodes import DictStore
+from tests.server.racing import script
 
 
 @pytest.mark.parametrize("kind", STEPS)
@@ -150,3 +151,29 @@ def test_a_set_at_the_proposer_does_not_get_the_dot_of_a_proposed_change(kind):
     assert not scene.play("stall b>a WriteReply", f"a> {appending(kind)}")
     assert len(scene.play("a> SET {k}a new", "deliver", "tick 50")) == 2
     assert scene.play("show {k}a") == ["a: new", "b: new", "c: new"]
+
+
+@pytest.mark.parametrize("kind", STEPS)
+def test_a_member_that_is_added_after_an_unknown_outcome_does_not_replace_the_chosen_one(kind):
+    scene, line = Wiretap(request_timeout_ms=100), appending(kind).replace("APPEND", "SADD")
+    assert scene.play("stall b>a WriteReply", f"a> {line}", "cut a", "tick 10") == ["a< -UNKNOWN"]
+    assert scene.play("a> RW.AT one SADD {k}a 2", "heal", "deliver", "tick 400") == ["a< 1"]
+    assert scene.play("b> RW.AT all SCARD {k}a") == ["b< 2"]
+
+
+def test_a_step_on_one_key_shares_its_lease_with_one_on_several():
+    scene = Wiretap()
+    assert scene.at_once("a", ["INCR {k}a", STEPS["a group"][0]]) == ["a< 1", "a< [2, 1]"]
+
+
+def test_a_script_that_names_one_key_may_use_another_of_its_group():
+    scene = Wiretap()
+    line = script("redis.call('INCR', KEYS[1]) return redis.call('INCRBY', '{k}b', 5)", "{k}a")
+    assert scene.play(f"a> {line}", "b> MGET {k}a {k}b") == ["a< 5", "b< [1, 5]"]
+
+
+@pytest.mark.parametrize("kind", STEPS)
+def test_a_step_loads_a_key_that_has_left_the_memory_since_its_lease_was_asked_for(kind):
+    scene, (line, reply) = Wiretap(), STEPS[kind]
+    assert not scene.play("hold b>a", f"a> {line}", "unload a {k}a", "deliver")
+    assert scene.play("load a") == [f"a< {reply}"]

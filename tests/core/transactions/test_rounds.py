@@ -4,7 +4,7 @@ import pytest
 from tests.core.consensus.wiretap import Wiretap
 
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.peers.messages import AcceptSteps, LockGroups, RenewGroups, UnlockGroups
+from ringwise.core.peers.messages import AcceptStep, AcceptSteps, LockGroups, RenewGroups, UnlockGroups
 
 TRANSACTION = "MULTI; INCR x; INCR y; EXEC"
 
@@ -77,3 +77,15 @@ def test_after_a_flush_a_transaction_does_not_wait_for_the_old_vote():
     assert scene.play("stall b>a StepVote", f"a> {TRANSACTION}", "c> FLUSHDB", "tick 40") == ["c< OK"]
     assert len(scene.sent("a>b", LockGroups)) == 2
     assert scene.play("deliver") == ["a< [1, 1]"]
+
+
+def test_one_voter_of_four_owners_does_not_take_the_changes_of_a_group_for_chosen():
+    scene = with_owners(4)
+    assert scene.play("a> SELECT 1; MSET {k}a 1 {k}b 1") == ["a< OK"]
+    assert [each.is_chosen for each in scene.sent("a>b", AcceptStep)] == [False]
+
+
+def test_a_node_whose_log_has_failed_still_reads_several_groups():
+    scene = Wiretap()
+    output = scene.play("a> MSET x 1 y 2", "disk a failed", "a> RW.CONSISTENCY strong; MULTI; GET x; GET y; EXEC")
+    assert output == ["a< OK", "a< [1, 2]"]
