@@ -15,6 +15,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Abandoned, Overloaded, RecordDamaged, Refused
 from ringwise.core.local.locked_groups import lock_name
+from ringwise.core.operations.table import READ
 from ringwise.core.peers.messages import WATCH, EndLock, GroupLock, PartRequest, Reserve, TakeLock
 
 ROW = LIVE.row_key(KEY)
@@ -210,6 +211,14 @@ def test_a_change_in_the_turn_of_a_read_takes_a_lease(scene):
     scene.send_in_one_turn("a", ["MGET {k}a {k}b", "INCR {k}a"])
     output = play(scene, "tick 0")
     assert output == ["b>a Granted", "a< [1, 1]", "a< 2"]
+
+
+def test_a_read_is_never_abandoned(scene):
+    """R22: it hides no later write."""
+    scene.node("a").run(b"{k}a", READ, QUORUM, heard := Heard(), 0)
+    heard.is_abandoned = lambda _index: True
+    scene.run()
+    assert heard.outcomes[0][0] == "updated"
 
 
 # -- long steps
