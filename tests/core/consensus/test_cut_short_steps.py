@@ -154,12 +154,12 @@ def test_a_set_at_the_proposer_does_not_get_the_dot_of_a_proposed_change(kind):
 
 
 @pytest.mark.parametrize("kind", STEPS)
-def test_a_member_that_is_added_after_an_unknown_outcome_does_not_replace_the_chosen_one(kind):
-    scene, line = Wiretap(request_timeout_ms=100), appending(kind).replace("APPEND", "SADD")
-    scene.play("a> SADD {k}a 0")
-    assert scene.play("stall b>a WriteReply", f"a> {line}", "cut a", "tick 10") == ["a< -UNKNOWN"]
-    assert scene.play("a> RW.AT one SADD {k}a 2", "heal", "deliver", "tick 400") == ["a< 1"]
-    assert scene.play("b> RW.AT all SCARD {k}a") == ["b< 3"]
+def test_an_increment_after_an_unknown_outcome_does_not_replace_the_chosen_one(kind):
+    scene = Wiretap(request_timeout_ms=100)
+    scene.play("a> INCRBY {k}a 10")
+    assert scene.play("stall b>a WriteReply", f"a> {STEPS[kind][0]}", "cut a", "tick 10") == ["a< -UNKNOWN"]
+    assert scene.play("a> RW.AT one INCRBY {k}a 100", "heal", "deliver", "tick 400") == ["a< 110"]
+    assert scene.play("b> RW.AT all GET {k}a") == ["b< 111"]
 
 
 def test_a_step_on_one_key_shares_its_lease_with_one_on_several():
