@@ -84,7 +84,7 @@ class NameRound(NodeProtocol):
         """`rotation` chooses among owners that are equally near."""
         super().__init__(shared)
         self._job, self._lister, self._message, self._needs, self._rotation = job, lister, message, needs, rotation
-        self._asked: set[NodeId] = set()
+        self._asked: set[NodeId] = set()  # peers
         self._questions: dict[NodeId, Question[ScanReply]] = {}  # Their replies are not in the listings yet.
         self._listings = Listings(bucket, message.end)
 
@@ -124,7 +124,6 @@ class NameRound(NodeProtocol):
         me = self._peers.me
         if any(me in need.owners for need in self._needs):
             own = self._job.expect(me)
-            self._asked.add(me)
             self._shared.pending_rows.after_loading(partial(self._list_own, own))
             if own.is_open:
                 self._questions[me] = own
