@@ -8,6 +8,7 @@ from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene
 
 from ringwise.core.consensus import late_handover
+from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import HINTS
 
 PAUSE_MS = 100
@@ -152,3 +153,19 @@ def test_only_so_many_writes_and_bytes_are_under_way(bytes_max, at_once, monkeyp
     scene.command("deliver")
     scene.command("tick", 40)
     assert not node.late_writes.keys
+
+
+def test_a_late_change_of_a_large_set_is_merged_without_a_read():
+    scene = Scene(3, CONFIG)
+    scene.command("c>", "RW.AT all SADD k " + " ".join(f"member{number:050}" for number in range(500)))
+    scene.command("c>", "RW.AT all SADD k indexed")
+    scene.command("hold", "c>*")
+    scene.command("c>", "RW.AT one SADD k late")
+    delta = scene.node("c").store.records[LIVE.row_key(b"k")].revisions.last.delta
+    scene.command("crash", "c")
+    assert is_delta(delta) and scene.command("a>", "RW.AT linearizable SADD k agreed") == ["a< 1"]
+    node = scene.node("a")
+    reads = spy_on_reads(node)
+    node.late_writes.keep(LIVE.row_key(b"k"), delta)
+    scene.until(lambda: not node.late_writes.keys)
+    assert not reads and scene.command("b>", "SMISMEMBER k late agreed") == ["b< [1, 1]"]

@@ -232,3 +232,14 @@ def test_answers_that_wait_while_the_node_stands_still_beyond_the_deadline_still
     scene.begin(scene.a)
     scene.command("deliver")
     assert told == [["k"]]
+
+
+def test_the_cursors_of_a_bucket_with_its_own_slots_count_from_its_first_slot():
+    scene, pages = Scanning("k"), []
+    assert scene.command("a>", "RW.BUCKET CREATE carts N 2; SELECT carts; SET x 1; SET y 1") == ["a< OK"]
+    bucket = scene.a.buckets.find("carts")
+    first, second = sorted([b"x", b"y"], key=bucket.cursor_of)
+    scene.a.scan(0, 1, QUORUM, pages.append, bucket)
+    scene.run()
+    assert bucket.slots.start and bucket.cursor_of(first) < pages[0].cursor <= bucket.cursor_of(second)
+    assert scene.scan(cursor=pages[0].cursor, bucket=bucket) == [[second.decode()]]
