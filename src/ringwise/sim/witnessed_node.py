@@ -121,7 +121,8 @@ class WitnessedNode(Node):
 
     def _serve_home(self) -> None:
         super()._serve_home()
-        self.routes.run, self._is_home_plain = partial(self._run, self.routes.run), False
+        self.routes.run = partial(self._run, self.routes.run)
+        self.run = self.view(self.bucket).run
 
     def _run(self, run: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if step.name == "delete" and (delete := self._take_delete(key, level)) is not None:

@@ -35,6 +35,13 @@ NOT_STORED = "a key has changed its kind meanwhile; try again"
 KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
 
 
+def _merged(local: bytes, present: bytes | None, after: bytes) -> bytes:
+    """Returns what replaces this node's present record, which was `local` when the steps ran. Raises Busy or PageUnreadable."""
+    if present is None or (present is not local and refuses(present, after)):
+        raise Busy(NOT_STORED)
+    return to_store(local, present, after)
+
+
 class ChosenChanges(NodeProtocol):
     def __init__(
         self,
@@ -57,16 +64,22 @@ class ChosenChanges(NodeProtocol):
         since_ms: float,
         again: Callable[[], None],
         is_chosen: bool = True,
+        are_own: bool = False,
     ) -> bool:
         """Writes the changes of some keys of one group in one frame. Each key then gets the outcome of its write.
 
         Returns False if it has begun no write. Then only one of the keys has got a failure, or `again` will be called.
         `stored_at` is an owner that has the changes already, or b"". Plain SETs since `since_ms` may be written again (R11).
-        Changes that the owners have not agreed on may still be refused for lack of room.
+        Changes that the owners have not agreed on may still be refused for lack of room. `are_own` says that the steps
+        have used only this node's records, and no pending change, so that nothing has come in while those are unchanged.
         """
         # hot path
+        merged = []
         try:
-            merged = [self._merged(key, local, after) for key, local, after in changes]
+            for key, local, after in changes:
+                present = self._store.find(key.slot, key.row_key)
+                state = after if present is local and type(after) is bytes else _merged(local, present, after)
+                merged.append((key, after, present or b"", state, are_own and present is local))
         except PageUnreadable as fault:
             changes[0][0].failed(0, fault.failure)
             return False
@@ -76,10 +89,14 @@ class ChosenChanges(NodeProtocol):
         if (batch := self._batch_for(changes, stored_at, again, is_chosen)) is None:
             return False
         first_row = len(batch.rows)
-        add, store = self._writes.batches.add, self._shared.incoming.store
-        for key, after, present, state in merged:
+        add = self._writes.batches.add
+        for key, after, present, state, is_own in merged:
             try:
-                store(key.slot, key.row_key, present, state, successor, partial(add, batch, sink=key, index=0))
+                if is_own:
+                    add(batch, key.slot, key.row_key, present, state, key, 0)
+                else:
+                    put = partial(add, batch, sink=key, index=0)
+                    self._shared.incoming.store(key.slot, key.row_key, present, state, successor, put)
             except PageUnreadable as fault:
                 key.failed(0, fault.failure)
             else:
@@ -91,16 +108,6 @@ class ChosenChanges(NodeProtocol):
             if overlapping := self._reservations.overlapping_set(key.row_key, since_ms):
                 self.racing_sets.raise_set(key, overlapping, after)
         return True
-
-    def _merged(self, key: LeasedKey, local: bytes, after: bytes) -> tuple[LeasedKey, bytes, bytes, bytes]:
-        """Returns the key, `after`, the key's present record, and what replaces that. Raises a Failure or PageUnreadable."""
-        # hot path
-        present = self._store.find(key.slot, key.row_key)
-        if present is local and type(after) is bytes:
-            return key, after, present, after
-        if present is None or (present is not local and refuses(present, after)):
-            raise Busy(NOT_STORED)
-        return key, after, present, to_store(local, present, after)
 
     def _batch_for(
         self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
@@ -141,7 +148,7 @@ class Writer:
         """Begins the write of a change whose key is in memory. Returns False if it cannot, and the change is not stored."""
         # hot path
         changes = [(change, change.record, change.after)]
-        return self.chosen.store(changes, change.stored_at, self._since_ms, self.count_ended)
+        return self.chosen.store(changes, change.stored_at, self._since_ms, self.count_ended, True, True)
 
     def count_ended(self) -> None:
         self._awaited -= 1

@@ -230,7 +230,8 @@ class FastPath(NodeProtocol):
         # hot path
         change, receipt, writer = proposal.change, proposal.receipt, proposal.writer
         proposal.is_chosen = True
-        if self._keys.is_stale(proposal.queue.lease):
+        lease = proposal.queue.lease
+        if self._topology.epoch != lease.epoch and self._keys.is_stale(lease):
             self._give_up(proposal)
             return
         writer.expect(1 if receipt is None else 2, partial(self._end_writes, proposal))

@@ -33,6 +33,7 @@ ATTEMPT_BYTES_MAX = 128 * 1024
 NOTHING, GRANT, PROMISE = range(3)  # This is what steps that only read need from the owners.
 
 
+_decides = attrgetter("decides")
 _is_asked_linearizable = attrgetter("asked.linearizable")
 
 
@@ -202,7 +203,7 @@ class KeyQueue(Struct, eq=False):
     def must_agree(self) -> bool:
         """Returns whether a step decides, at a level that has a majority. A lone owner needs no agreement."""
         lease = self.lease
-        return lease.is_exact and len(lease.owners) != 1 and any(each.decides for each in self.running)
+        return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)
 
     def makes_linearizable(self) -> bool:
         """Returns whether a step makes the keys that it changes linearizable."""

@@ -58,11 +58,10 @@ class Lease:
     # A Struct would take five times as long to set a field.
     __slots__ = (
         "_leases", "_when_confirmed", "are_records_equal", "asked", "barrier_stamp", "began_ms", "epoch", "grant", "has_lapsed",
-        "is_confirmed", "is_doubted", "is_exact", "is_held", "keeps", "level", "owners", "peer", "prepare", "renewed_ms",
+        "id", "is_confirmed", "is_doubted", "is_exact", "is_held", "keeps", "level", "owners", "peer", "prepare", "renewed_ms",
         "renewed_stamp", "request", "row_key", "slot", "then", "told", "tries", "was_queued",
     )  # fmt: skip
 
-    id = 0  # The granter on this node needs one.
     # These are set while it is acquired:
     level: Level
     epoch: int
@@ -92,6 +91,7 @@ class Lease:
         self._leases = leases
         self.then = then
         self.peer = me
+        self.id = 0  # The granter on this node needs one.
         self.slot = slot
         self.row_key = row_key
         self.request: _Request | None = None  # This one went to the last owner that was asked.
@@ -335,8 +335,8 @@ class Leases(NodeProtocol):
         """Asks the next owner."""
         # hot path
         row_key, owners = lease.row_key, lease.owners
-        while (asked := lease.asked) < len(owners):
-            owner, lease.asked = owners[asked], asked + 1
+        for owner in owners[lease.asked :]:
+            lease.asked += 1
             if owner != self._me:
                 request = self.open.get(owner)
                 if request is None or len(request.slots) >= KEYS_MAX:
@@ -354,7 +354,7 @@ class Leases(NodeProtocol):
             return
         del self._wanted[row_key]
         lease.is_held = True
-        if asked == 2:  # The acknowledgement of the one other owner can confirm the lease.
+        if lease.asked == 2:  # The acknowledgement of the one other owner can confirm the lease.
             lease.is_confirmed = None
         lease.then(lease, True)
 

@@ -51,7 +51,6 @@ from ringwise.core.updates.routes import (
     PROPOSER,
     READ_ALL,
     Finding,
-    Need,
     choose_route,
 )
 
@@ -118,10 +117,13 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._end(DONE)
             return
         promised = None if lease.prepare is None else means.fast_path.promised_record(queue, lease.prepare)
-        if promised is not None:
-            need, finding = GROUP, PROMISED  # The need does not matter then.
+        finding = PROMISED if promised is not None else EQUAL if is_equal else self._finding(own)
+        if queue.is_wide or self.level.synced:
+            need = GROUP
+        elif queue.may_decide and queue.must_agree():
+            need = AGREEMENT
         else:
-            need, finding = self._need(), EQUAL if is_equal else self._finding(own)
+            need = ANY_KEY if queue.has_scripts and queue.may_widen() else ONE_KEY
         route = choose_route(need, finding)
         if route is MERGE:
             self._merge(b"", local)
@@ -138,16 +140,6 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._ask_all()
         else:
             means.keys.ask_owners(self)
-
-    def _need(self) -> Need:
-        """Returns what the running steps need."""
-        # hot path
-        queue = self._queue
-        if queue.is_wide or self.level.synced:
-            return GROUP
-        if queue.may_decide and queue.must_agree():
-            return AGREEMENT
-        return ANY_KEY if queue.has_scripts and queue.may_widen() else ONE_KEY
 
     def _finding(self, own: bytes | None) -> Finding:
         """Returns what the grants have shown, if they are no read. `own` is what this node would tell in a grant."""

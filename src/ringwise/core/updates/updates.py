@@ -107,7 +107,7 @@ class Updates(NodeProtocol):
             self._loader.load(slot, row_key, again, partial(sink.failed, index))
         else:
             call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on and not is_synced else None
-            waiting = Waiting(key, step, level, sink, index, arrived_ms, call, is_synced or step.decides, level)
+            waiting = Waiting(key, step, level, sink, index, arrived_ms, call, step.decides, level)
             if is_synced:
                 self._terms.make_linearizable(waiting, bucket)
             elif (
