@@ -5,6 +5,7 @@ from tests.server.connection.wires import Site, fields_in
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.server.connection.session import UNAUTHENTICATED_BYTES_MAX
+from ringwise.server.monitoring.slow_log import SlowLog
 
 NOAUTH, FULL = "-NOAUTH Authentication required.", "-ERR max number of clients reached"
 
@@ -91,6 +92,8 @@ def test_a_connection_goes_on_with_a_bucket_that_was_dropped_and_created_again()
     [
         ("SET a 1", 2, "a"),
         ("SET a 1; RESET", 2, "a"),
+        ("SET a 1; COPY a b", 2, "a b"),
+        ("SET a 1; COPY a b DB 1", 1, ""),
         ("SET a 1; SELECT 1", 1, ""),
         ("SET a 1; SELECT 1; SELECT 0; SET b 1", 1, ""),
         ("SET a 1; SELECT 1; RESET; SET b 1", 2, "b"),
@@ -219,12 +222,35 @@ def test_an_application_sees_itself_but_no_connection_that_may_be_an_admin_s():
     site = with_admin_password()
     site.open("AUTH admin"), site.open(), site.open()("PING")
     assert len(site.open("AUTH app")("CLIENT LIST")[0].splitlines()) == 1
+    assert len(with_admin_password(admits_all=True).open()("CLIENT LIST")[0].splitlines()) == 1
+
+
+def test_an_application_sees_no_slow_command_of_a_connection_that_was_an_admin_s():
+    site = with_admin_password(slow_log=SlowLog(slower_than_us=0))
+    wires = site.open("AUTH admin; AUTH app"), site.open("AUTH app")
+    for name, wire in zip(("admin", "app"), wires, strict=True):
+        site.clients.slow_log.next_turn(0)
+        wire(f"ECHO {name}")
+    assert [entry[3] for entry in wires[1]("SLOWLOG GET")[0]] == [["ECHO", "app"]]
+
+
+def test_client_list_shows_the_defaults_and_the_number_of_a_named_bucket():
+    shown = Site().open("RW.BUCKET CREATE team; SELECT team").shown()
+    assert (shown["fd"], shown["multi"], shown["flags"], shown["age"], shown["idle"]) == ("-1", "-1", "N", "0", "0")
+    assert shown["db"].isdigit()
+
+
+def test_a_subscriber_that_changes_its_protocol_gets_the_commands_of_that_one():
+    wire = Site().open("HELLO 3; SUBSCRIBE news; HELLO 3; GET a; HELLO 2")
+    assert wire("GET a")[0].startswith("-ERR Can't execute 'get'")
 
 
 def test_a_stranger_may_send_only_so_much_between_logins():
-    wire = with_admin_password().open()
+    site = with_admin_password()
+    wire = site.open()
     half = f"ECHO {'x' * (UNAUTHENTICATED_BYTES_MAX // 2)}"
     assert wire(half) == [NOAUTH]
-    assert wire("AUTH app; PING; RESET; PING") == ["OK", "PONG", "RESET", NOAUTH]
+    assert wire("AUTH app; PING; RESET; NONSENSE") == ["OK", "PONG", "RESET", NOAUTH]
+    assert site.clients.commands_total == 5
     assert wire(half) == [NOAUTH] and not wire.is_closed
     assert wire(half)[-1].endswith("bytes without AUTH") and wire.is_closed

@@ -32,6 +32,11 @@ PIPELINES = {
     "MULTI; INCR a; DISCARD; SET b 1": "b",
     "MULTI; MULTI; INCR a; EXEC": "a",
     "GET a; MULTI; INCR a; EXEC": "a",
+    "SET a 1; RPUSH q 1; EVAL return%201 1 s": "a",
+    "SET a 1; RPUSH q 1; INCR q2; INCR q2; GET q2": "a q2",
+    "SET a 1; NONSENSE; PUBLISH news 1; SET b 1": "a",
+    "SET a 1; WAIT 2 0; PUBLISH news 1; SET b 1": "a",
+    "INCR t; SET {t}a 1; SET b 1": "t",
 }
 
 
@@ -97,8 +102,9 @@ def test_a_get_in_a_grouped_bucket_is_a_step():
     wire = site.open("RW.BUCKET CREATE group GROUPED yes; SELECT group")
     site.node.log.clear()
     assert wire("SET a 1") + wire("GET a") == ["OK", "1"]
+    assert wire("GET a; GET b; SET a 2; GET a") == ["1", None, "OK", "2"]
     assert "get" not in {operation for operation, _, _ in site.node.log}
-    assert (site.clients.calls["set"], site.clients.calls["get"]) == (1, 0)
+    assert (site.clients.calls["set"], site.clients.calls["get"]) == (2, 0)
     assert wire.run("GET", "").startswith(b"-ERR the key is empty")
 
 
@@ -197,6 +203,22 @@ def test_queued_writes_run_after_their_connection_is_closed_and_then_its_permit_
         site.node.pass_time(10)
         wire.settle()
     assert site.begun() == "q" and not site.admission.holders
+
+
+def test_after_a_pause_a_write_behind_an_update_is_not_queued():
+    site = Site(delay=True)
+    wire = site.open()
+    wire("INCR a")
+    site.node.now.note_standstill(10, 100)
+    site.node.now.now_ms = 20
+    assert wire("INCR a; EXEC") + wire.rest() == [1] and wire.is_closed and site.begun() == "a"
+
+
+def test_the_commands_of_a_transaction_are_queued_while_its_exec_waits_for_earlier_ones():
+    site = Site(delay=True)
+    wire = site.open()
+    wire("SET a 1; MULTI; INCR a; INCR a; EXEC")
+    assert site.clients.commands_total == 4 and wire.rest() == ["OK", "OK", "QUEUED", "QUEUED", [2, 3]]
 
 
 def test_garbage_ends_the_connection_and_another_protocol_is_logged():

@@ -2,7 +2,7 @@
 
 import pytest
 from tests.server.connection.wires import Site
-from tests.server.racing import encoded, parsed
+from tests.server.racing import encoded, parsed, script
 
 from ringwise.server.connection.admission_control import PERMITS_AT_REST
 from ringwise.server.connection.permit import READ_AHEAD_BYTES
@@ -43,6 +43,42 @@ def test_the_slow_log_names_the_command_for_which_the_others_have_waited(line, l
     wire.settle()
     [entry] = log.entries
     assert b" ".join(entry.arguments).decode().startswith(logged) and entry.duration_us == 50_000
+
+
+@pytest.mark.parametrize(
+    ("line", "logged"),
+    [("BLPOP q 0.001", []), ("WAIT 0 0", []), ("RW.AT one pw", [[b"RW.AT", b"(redacted)"]]), ("RW.AT", [[b"RW.AT"]])],
+)
+def test_the_slow_log_has_no_command_that_is_meant_to_wait_and_no_unknown_word(line, logged):
+    site = Site(slow_log=SlowLog(slower_than_us=0))
+    wire = site.open()
+    site.clients.slow_log.next_turn(0)
+    wire(line)
+    site.node.pass_time(10)
+    wire.settle()
+    assert wire.writes == 1 and [entry.arguments for entry in site.clients.slow_log.entries] == logged
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_the_message_of_a_script_waits_for_the_earlier_commands_of_its_connection(closes):
+    site = Site(delay=True)
+    wire, subscriber = site.open(), site.open("SUBSCRIBE news")
+    wire("SET a 1; " + script("return redis.call('publish', 'news', 'x')", "k"))
+    site.node.release(1)
+    assert wire.settle() + subscriber.settle() == b""
+    if closes:
+        wire.session.closed()
+    wire.rest()
+    assert parsed(subscriber.settle()) == [["message", "news", "x"]]
+
+
+def test_a_blocked_command_stops_waiting_when_its_connection_closes():
+    site, waiters = Site(), set()
+    site.node.waiters.add, site.node.waiters.remove = waiters.add, waiters.remove
+    wire = site.open("BLPOP q 0")
+    assert waiters
+    wire.session.closed()
+    assert not waiters
 
 
 def test_a_message_passes_a_blocked_command_but_no_earlier_reply():
@@ -150,6 +186,34 @@ def test_a_closed_connection_whose_command_never_ends_loses_its_permit():
     holders[0].session.closed()
     site.node.pass_time(site.node.config.request_timeout_ms)
     assert len(site.admission.holders) == len(holders) - 1
+
+
+@pytest.mark.parametrize("line", ["", "SET b 1"])
+def test_a_closed_connection_has_its_permit_until_its_last_command_ends(line):
+    site = Site(delay=True)
+    wire = site.open()
+    wire("GET a")
+    site.node.release()
+    if line:
+        wire.session.receive(encoded(line))
+    wire.session.closed()
+    wire.settle()
+    assert len(site.admission.holders) == bool(line)
+    wire.rest()
+    assert not site.admission.holders
+
+
+def test_a_client_that_hangs_up_while_it_waits_gets_all_but_a_blocking_pop():
+    site, _ = crowded()
+    wire = site.open()
+    wire("NONSENSE; INCR k")
+    wire("XREAD BLOCK 1 STREAMS s 0; BLPOP q 0; INCR k")
+    assert wire.session.hung_up()
+    replies = wire.rest()
+    site.node.pass_time(10)
+    _, count, entries, *refused = replies + wire.rest()
+    assert count > 0 and entries is None
+    assert [reply[:9] for reply in refused] == ["-TRYAGAIN"] * 2 and wire.is_closed
 
 
 def test_a_holder_begins_more_only_while_nobody_waits():

@@ -307,7 +307,7 @@ class Pipeline:
             if not queue_up(client, table, queue, arguments, batch, index):
                 activity.note_command(arguments[0])
                 table.run(client, arguments, client.level, batch, index, client.order)
-                if (client.multi.queue is not queue or client.transport.closing) and index + 1 < len(requests):
+                if client.multi.queue is not queue or client.transport.closing:
                     self._put_back(requests, batch, index + 1)
                     break
         if count := len(batch.replies):
@@ -346,7 +346,6 @@ class Pipeline:
             self._client.permit.drop()
         elif not count:
             self._client.clients.reset_after_pause += 1
-            self._backlog.clear()
             self._replies.end_with(b"")
         return requests[:count]
 
