@@ -207,3 +207,22 @@ def test_a_member_is_no_longer_named_when_its_records_have_gone():
     cluster.wait(2_500, 100)
     assert cluster.collector.waits_for == [cluster.third.id]
     cluster.until(lambda: not cluster.collector.waits_for, 100, ticks=100)
+
+
+@pytest.mark.parametrize("state", ["away", "bootstrapping"])
+def test_no_round_begins_while_a_member_is_away_or_still_copies_its_data(state):
+    cluster = Rounds()
+    assert not cluster.collector.waits_for
+    cluster.wait(300)
+    if state == "away":
+        cluster.cut(cluster.first, cluster.third)
+    else:
+        cluster.first.topology.bootstrapping = {cluster.third.id}
+    cluster.wait(1_500, 100)
+    assert not cluster.of_type(CheckTombstones) and cluster.collector.waits_for == [cluster.third.id]
+
+
+def test_nothing_is_collected_if_the_collection_is_off():
+    cluster = Rounds(collect_after_ms=0)
+    cluster.wait(2_000, 100)
+    assert not cluster.of_type(CheckTombstones) and all(held(cluster))

@@ -4,16 +4,17 @@ from itertools import pairwise
 
 import pytest
 from msgspec import structs
-from tests.core.changes import AddMembers
+from tests.core.changes import AddMembers, SetFields
 from tests.core.taps import Tapped, dropped
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.collections import collection_sync, reconciliation
+from ringwise.core.data.collections import collection_sync, head, reconciliation, sifting
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import long_join, register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import CHECKSUM, encoded
 from ringwise.core.peers.messages import (
@@ -103,6 +104,19 @@ class Gap(Tapped):
             return change(message)
 
         self.taps[kind] = tap
+
+    def before_each_work(self, action):
+        compute = self.node.store.compute
+        self.node.store.compute = lambda *given: (action(), compute(*given))
+
+    def count_stages(self):
+        """Returns a list that grows whenever the node stages pages."""
+        stage, staged = self.node.store.stage, []
+        self.node.store.stage = lambda *given: staged.append(stage(*given))
+        return staged
+
+    def join(self):
+        self.node.catch_up.join(SLOT, ROW, encoded(self.new), self.results.append)
 
     def hold_worker(self):
         """The node's worker stands still. Returns a function that lets it go on."""
@@ -246,12 +260,6 @@ def test_a_peer_that_is_never_ready_is_asked_ever_more_slowly_and_then_given_up(
 
 def test_the_pages_begin_anew_if_the_peer_makes_another_answer():
     gap = Gap("supplement")
-
-    def forget(fetch):
-        gap.peer.catch_up._responder._supplements.clear()
-        return fetch
-
-    gap.change_next(Fetch, forget, lambda fetch: fetch.start)
     gap.change_next(FetchReply, lambda reply: structs.replace(reply, size=reply.size + 1), lambda reply: reply.page)
     gap.bring()
     assert gap.result() == OLD + NEW
@@ -261,9 +269,7 @@ def test_the_pages_begin_anew_if_the_peer_makes_another_answer():
 
 def test_a_mirror_that_has_staged_pages_survives_a_broken_link():
     gap = Gap("mirror", memtable_bytes=1)
-    store, staged = gap.node.store, []
-    stage = store.stage
-    store.stage = lambda *given: staged.append(stage(*given))
+    staged = gap.count_stages()
     gap.bring()
     gap.until(lambda: staged)
     gap.cut(gap.node, gap.peer)
@@ -346,9 +352,185 @@ def test_a_mirror_ends_early_if_the_record_has_got_ahead_of_it():
 
 def test_a_mirror_takes_the_record_of_a_peer_that_has_deleted_the_collection_meanwhile():
     gap = Gap("mirror")
+    deleted = gap.peer.dots.write(gap.new, versions.Write(b"", tombstone=True), gap.peer.clock.issue())
+    gap.change_next(Fetch, lambda fetch: gap.peer.store.put(SLOT, ROW, None, deleted) or fetch)
+    gap.bring()
+    assert gap.result() == gap.stored == 0 and gap.node.store.records[ROW][CHECKSUM] == deleted[CHECKSUM]
+
+
+def test_a_caller_without_a_waiting_peer_joins_a_question_that_needs_pages():
+    gap = Gap("supplement")
     gap.bring()
     gap.run()
-    deleted = gap.peer.dots.write(gap.new, versions.Write(b"", tombstone=True), gap.peer.clock.issue())
-    gap.peer.store.put(SLOT, ROW, None, deleted)
-    gap.peer.catch_up._responder._supplements.clear()
-    assert gap.result() == gap.stored == 0 and gap.node.store.records[ROW][CHECKSUM] == deleted[CHECKSUM]
+    gap.bring()
+    assert gap.result() == gap.result() == OLD + NEW and not any(each.message.synced for each in gap.of_type(Read))
+
+
+def test_a_delta_is_merged_without_a_worker_and_logged_as_it_came():
+    gap = Gap("frame")
+    gap.peer.store.put(SLOT, ROW, None, added(gap.old, b"new", 1))
+    gap.hold_worker()
+    gap.bring()
+    assert gap.result() == OLD + 1
+    sent = gap.of_type(ReadReply, gap.node)[0].message.differing[0][1]
+    gap.run()
+    assert sent in b"".join(gap.node.store.log)
+
+
+@pytest.mark.parametrize("is_string", [False, True])
+def test_a_string_comes_in_one_frame_if_the_caller_knows_of_it(is_string):
+    gap = Gap("frame")
+    gap.node.store.put(SLOT, ROW, None, b"")
+    gap.peer.store.put(SLOT, ROW, None, string := gap.peer.dots.put(b"", b"value", 100))
+    gap.hold_worker()
+    gap.bring(is_string=is_string)
+    gap.run()
+    assert gap.results == [string] and bool(gap.of_type(Fetch)) != is_string
+
+
+def test_a_node_gets_no_record_of_a_key_that_nobody_has_or_that_it_does_not_store():
+    gap = Gap("supplement")
+    gap.bring(ROW + b"absent")
+    assert gap.result() == 0
+    gap.node.store.put(SLOT, ROW, None, b"")
+    gap.bring()
+    gap.node.topology.stores = lambda *_: False
+    assert (gap.result(), gap.stored) == (None, 0)
+
+
+@pytest.mark.parametrize("peer_waits", [False, True])
+def test_an_ordinary_write_does_not_bring_the_promise_of_a_register(peer_waits):
+    gap = Gap("frame")
+    state = gap.peer.dots.put(b"", b"value", 100)
+    promised = register.decode(state)._replace(promised=b"\1" * len(register.decode(state).promised)).encode()
+    gap.node.store.put(SLOT, ROW, None, b"")
+    gap.peer.store.put(SLOT, ROW, None, promised)
+    gap.bring(peer_waits=peer_waits, is_string=True)
+    gap.run()
+    assert gap.results == [state if peer_waits else promised]
+
+
+def test_those_who_bring_the_same_whole_record_share_its_join_whose_pages_are_staged_for_the_log():
+    gap, works = Gap("mirror"), []
+    staged = gap.count_stages()
+    gap.fetch()
+    assert gap.result() == OLD + NEW and not staged
+    gap.join()
+    gap.join()
+    gap.until(lambda: gap.results)
+    assert gap.result() == gap.stored == OLD + NEW and len(gap.results) == len(staged) == 1
+    gap.before_each_work(lambda: works.append(1))
+    gap.join()
+    assert gap.result() == gap.result() == OLD + NEW and works and len(staged) == 1
+
+
+def test_a_join_does_not_bring_back_an_evicted_record():
+    gap = Gap("mirror")
+    gap.join()
+    gap.node.store.put(SLOT, ROW, None, b"")
+    assert (gap.result(), gap.stored) == (None, 0)
+
+
+@pytest.mark.parametrize("writes", ["few", "many", "forgotten"])
+def test_a_join_takes_the_writes_that_come_meanwhile_unless_it_never_catches_up(writes, monkeypatch):
+    monkeypatch.setattr("ringwise.core.transfer.tree_transfer.LAST_DELTAS_MAX", 0 if writes == "many" else 16)
+    gap, names = Gap("mirror"), []
+    store = gap.node.store
+
+    def write():
+        names.append(b"mine-%d" % len(names))
+        record = AddMembers(names[-1:], 1 << 20).apply(gap.node.dots, store.records[ROW], 100, 0)
+        if writes == "forgotten":
+            record.revisions = Revisions()
+        store.put(SLOT, ROW, None, record)
+
+    gap.before_each_work(write)
+    gap.join()
+    assert gap.result() == (OLD + NEW + len(names) if writes == "few" else None)
+    assert gap.stored == OLD + len(names) + (NEW if writes == "few" else 0)
+
+
+def test_the_transfers_of_a_key_run_one_after_another_and_go_on_from_the_one_before():
+    gap = Gap("mirror")
+    go_on = gap.hold_worker()
+    gap.join()
+    gap.bring()
+    gap.wait(50, 10)
+    assert gap.reads and not gap.of_type(Fetch)
+    go_on()
+    assert gap.result() == gap.result() == OLD + NEW
+    assert len({each.message.asked for each in gap.of_type(Fetch)}) == 1
+
+
+def test_a_whole_record_that_may_end_many_members_is_joined_in_parts(monkeypatch):
+    monkeypatch.setattr(long_join, "may_be_long", lambda *_: True)
+    gap = Gap("mirror")
+    gap.peer.store.put(SLOT, ROW, None, gap.peer.dots.write(gap.new, versions.Write(b"", tombstone=True), 200))
+    gap.fetch()
+    assert (gap.result(), gap.stored) == (0, OLD)
+    gap.bring(peer_waits=True)
+    gap.bring()
+    assert (gap.result(), gap.result(), gap.stored) == (None, 0, 0)
+    reconciliation.FROM_BYTES = 1 << 20
+    assert not gap.node.catch_up.is_long_join(ROW, gap.old, gap.new)
+
+
+def test_a_purge_drops_a_replaced_type_and_a_peer_waits_a_little_for_its_pages(monkeypatch):
+    monkeypatch.setattr(sifting, "PURGED_FROM_BYTES", 0)
+    gap = Gap("mirror")
+    reconciliation.FROM_BYTES = head.INLINE_BYTES_MAX = 0  # `small_trees` restores them.
+    hidden = SetFields([(b"%d" % at, bytes(5)) for at in range(300)], 0).apply(gap.peer.dots, b"", 200, 0)
+    record = versions.merge(hidden, AddMembers([b"newer"], 1 << 20).apply(gap.node.dots, gap.old, 300, 0))
+    record = AddMembers([b"newest"], 1 << 20).apply(gap.node.dots, record, 400, 0)
+    gap.node.store.put(SLOT, ROW, None, record)
+    assert replaced_types(record)
+    gap.taps[Fetch] = dropped
+    began_ms = gap.now_ms
+    gap.bring(peer_waits=True)
+    gap.run()
+    assert gap.result() is None and gap.now_ms - began_ms == TIMEOUT_MS / 4
+    gap.cut(gap.node, gap.peer)
+    gap.node.catch_up.purge(SLOT, ROW, gap.wall_ms, gap.results.append)
+    assert gap.result() == OLD + 2 and not replaced_types(gap.node.store.records[ROW])
+
+
+@pytest.mark.parametrize(
+    ("memtable_bytes", "is_remembered", "mirrors"), [(1, False, 2), (1, True, 1), (1 << 30, False, 1)]
+)
+def test_a_long_mirror_is_renewed_if_the_record_has_forgotten_the_writes_since(memtable_bytes, is_remembered, mirrors):
+    gap = Gap("mirror", memtable_bytes=memtable_bytes)
+    gap.bring()
+    gap.until(lambda: len(gap.of_type(Fetch)) > 2)
+    for store in gap.stores:
+        record = added(store.records[ROW], b"mine", 1, b"b")
+        if not is_remembered:
+            record.revisions = Revisions()
+        store.put(SLOT, ROW, None, record)
+    assert gap.result() == OLD + NEW + 1
+    abouts = [reconciliation.ranges_in(each.message.asked) for each in gap.of_type(Fetch)]
+    assert sum(not about.state and before.state != b"" for before, about in pairwise(abouts)) == mirrors - 1
+
+
+def test_a_reader_stages_the_parts_of_a_join_that_outgrow_its_share_of_memory(monkeypatch):
+    gap = Gap("mirror", memtable_bytes=1)
+    monkeypatch.setattr(long_join, "PART_MEMBERS", 10)
+    gap.old = added(gap.old, b"mine", NEW, b"b")
+    gap.old.revisions = Revisions()
+    staged = gap.count_stages()
+    gap.taps[FetchReply] = lambda _to, reply: staged.clear() or reply
+    gap.fetch()
+    assert gap.result() == OLD + 2 * NEW and len(staged) > 1
+
+
+def test_a_mistake_in_a_merge_is_not_taken_for_a_failed_peer():
+    gap = Gap("supplement")
+    compute = gap.node.store.compute
+    gap.node.store.compute = lambda _job, then: compute(KeyError, then)
+    gap.bring()
+    with pytest.raises(KeyError):
+        gap.result()
+
+
+def test_a_record_that_ends_no_members_needs_no_long_join():
+    gap = Gap("mirror")
+    assert not gap.node.catch_up.is_long_join(ROW, gap.new, encoded(gap.old))
