@@ -20,7 +20,6 @@ from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
-from ringwise.core.local.interface import Store
 from ringwise.core.local.journal import Journal
 from ringwise.core.local.synced_log import SyncedLog
 from ringwise.core.timers import Signal
@@ -37,9 +36,8 @@ def written_row(key: bytes) -> bytes:
 class LateWrites:
     """The late writes on this node, by the keys of their rows."""
 
-    def __init__(self, store: Store, journal: Journal, dots: DotSource, synced_log: SyncedLog) -> None:
+    def __init__(self, journal: Journal, dots: DotSource, synced_log: SyncedLog) -> None:
         self._synced_log = synced_log
-        self._store = store
         self._dots = dots
         self.keys: set[bytes] = set()
         self.queue: deque[bytes] = deque()  # those that are not being handed over

@@ -64,7 +64,7 @@ class SharedState:
         self.synced_log, self.guarded = SyncedLog(self.store, self.peers.turn), GuardedKeys()
         self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
-        self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
+        self.late_writes = LateWrites(self.journal, self.dots, self.synced_log)
         self.incoming = IncomingRecords(self.journal, self.late_writes)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.pending_rows = PendingRows(self.store, self.peers.timers, self.config.request_timeout_ms)
