@@ -17,6 +17,7 @@ from ringwise.core.errors import Abandoned, Overloaded, RecordDamaged, Refused
 from ringwise.core.local.locked_groups import lock_name
 from ringwise.core.operations.table import READ
 from ringwise.core.peers.messages import WATCH, EndLock, GroupLock, PartRequest, Reserve, TakeLock
+from ringwise.core.updates import updates
 
 ROW = LIVE.row_key(KEY)
 WAITING_MAX = 10_000
@@ -71,6 +72,18 @@ def test_only_so_many_steps_wait_for_a_key(scene, is_locked):
     assert {index: type(error) for index, (_, error) in heard.outcomes.items()} == {WAITING_MAX: Overloaded}
     if is_locked:
         assert play(scene, "tick 0", "b> GET k") == ["b< nil"]
+
+
+def test_a_step_that_is_refused_behind_a_lock_does_not_run_later(scene, monkeypatch):
+    monkeypatch.setattr(updates, "WAITING_MAX", 1)
+    lock(scene)
+    heard = Heard()
+    for index in range(2):
+        scene.node("a").update(KEY, "increment", (b"1",), QUORUM, heard, index)
+    assert type(heard.outcomes[1][1]) is Overloaded
+    monkeypatch.undo()
+    tell(scene, "a", EndLock(b"decision"))
+    assert play(scene, "b> GET k") == ["b< 1"]
 
 
 @pytest.mark.parametrize(("count", "size", "writes"), [(200, 1, 1), (300, 1, 2), (3, 50_000, 2), (2, 200_000, 2)])
@@ -162,6 +175,12 @@ def test_a_subscription_to_events_is_confirmed_after_the_steps_that_wait(scene, 
     assert play(scene, "a> INCR k", "a> SUBSCRIBE __keyevent@0__:del", "tick 20") == []
     assert tell(scene, "a", EndLock(b"decision") if is_locked else Reserve(2, epoch, {}, {ROW: b""}, 0)) == ["a< 1"]
     assert play(scene, "tick 20") == ["a< [subscribe, __keyevent@0__:del, 1]"]
+
+
+def test_a_subscription_to_events_is_confirmed_after_a_step_that_waits_for_the_disk(scene):
+    play(scene, "a> SET k 0 NX", "a> CONFIG SET notify-keyspace-events EA", "tick 11000", "disk a slow")
+    assert play(scene, "a> INCR k", "a> SUBSCRIBE __keyevent@0__:del", "tick 20") == []
+    assert play(scene, "disk a ok", "tick 20") == ["a< 1", "a< [subscribe, __keyevent@0__:del, 1]"]
 
 
 # -- steps that share a lease
