@@ -89,7 +89,7 @@ class KeyCounter(NodeProtocol):
             count.ask_once()
             whole = {slots for slots, counted in count.counted_slots().items() if counted == len(slots)}
             for bucket in buckets:
-                done(bucket, count.census.total(bucket.number) if _slots(bucket) in whole else None)
+                done(bucket, count.census.total(bucket.number) if bucket.slots in whole else None)
 
         self._shared.jobs.start(work, holds_records=never)
 
@@ -170,7 +170,8 @@ class _Count(NodeProtocol):
         self._epoch, self._owner_set = topology.epoch, topology.owner_set[:]
         self._questions: dict[NodeId, Question[Report]] = {}  # Their reports are not in the census yet.
         self._have_counted: set[NodeId] = set()
-        numbers = set[int]().union(*(topology.owner_set[each.start : each.stop] for each in set(map(_slots, buckets))))
+        ranges = {each.slots for each in buckets}
+        numbers = set[int]().union(*(topology.owner_set[each.start : each.stop] for each in ranges))
         if agreeing is None:
             sets = {each: topology.reachable(each, scope, self._peers.is_up) for each in numbers}
             self.census = Census(sets, MAJORITY, ())
@@ -240,14 +241,14 @@ class _Count(NodeProtocol):
             slots: len(slots)
             if census.is_covered
             else sum(map(census.is_reported, self._owner_set[slots.start : slots.stop]))
-            for slots in set(map(_slots, self._counted_buckets))
+            for slots in {each.slots for each in self._counted_buckets}
         }
 
     def estimates(self) -> dict[int, Counts]:
         """Returns the counts of each bucket of which some slots were counted, by its number, and scaled to all its slots."""
         counted, found = self.counted_slots(), {}
         for bucket in self._counted_buckets:
-            if sampled := counted[slots := _slots(bucket)]:
+            if sampled := counted[slots := bucket.slots]:
                 counts = self.census.total(bucket.number)
                 scaled = Counts(*(each * len(slots) // sampled for each in counts))
                 found[bucket.number] = scaled._replace(ends_ms=counts.ends_ms)
@@ -315,8 +316,3 @@ class _Reporter(NodeProtocol):
             )
             summed += len(packed)
         return Report(sets, samples)
-
-
-def _slots(bucket: Bucket) -> range:
-    """Returns the slots in which the bucket may have keys."""
-    return bucket.slots[:1] if bucket.grouped else bucket.slots

@@ -107,7 +107,7 @@ class ScanCoordinator(NodeProtocol):
             return
         start = cursor + (bucket.slots.start << POSITION_BITS)
         count = max(1, min(count, self.lister.count_max))
-        is_judged = names_only and not (level.repair or level.linearizable)  # R3: these reads wait for the disks
+        is_judged = names_only and not level.repair  # R3: these reads wait for the disks
         query = _Query(bucket, start, count, level, pattern, is_judged)
         # V8: a scan writes no record back. Its reads are requests, for which quiescence waits by itself.
         self._shared.jobs.start(partial(self._make_page, query, done), holds_records=never)

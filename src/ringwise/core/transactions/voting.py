@@ -114,9 +114,8 @@ class PartVoting:
             self._agree(frames, with_intents=False)
 
     def accept_promised(self) -> None:
-        """V2: this node logs its dots before another one gets them."""
+        """Has the promised change accepted. This node logs its dots before another one gets them (V2)."""
         self._compare_here(self.frames[0], {}, accepts=True)
-        self.wait_for_log(only_reads=False)
         self._agree(self.frames, with_intents=True)
 
     def differing(self, groups: list[Group]) -> list[Group]:
