@@ -16,9 +16,9 @@ STEPS = {
 class Wiretap(Scene):
     """a, b and c own the key k. The leases of a come from b, and those of b and c from a."""
 
-    def __init__(self, count=3, **settings):
+    def __init__(self, count=3, datacenters=("",), **settings):
         self.messages = []
-        super().__init__(count, replace(FAST, **settings))
+        super().__init__(count, replace(FAST, **settings), datacenters)
 
     def _receive(self, sender, receiver, way_back, message):
         self.messages.append((f"{self.names[sender]}>{self.names[receiver]}", message))
