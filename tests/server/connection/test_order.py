@@ -99,14 +99,13 @@ def test_a_message_follows_the_replies_to_all_commands_that_have_begun():
     assert wire.rest() == [None, ["message", "news", "1"], None, ["message", "news", "2"]]
 
 
-def test_a_message_does_not_pass_an_unwritten_reply_beside_a_blocked_command():
+def test_a_message_passes_a_blocked_command_but_not_the_unwritten_reply_before_it():
     site = Site()
     wire, publisher = site.open("HELLO 3; SUBSCRIBE news"), site.open()
-    wire.session.receive(encoded("PUBLISH other 1; BLPOP q 0.001"))
+    wire.session.receive(encoded("PUBLISH other 1; BLPOP q 0"))
     publisher("PUBLISH news 1")
-    site.node.pass_time(10)
-    receivers, *others = wire.rest()
-    assert receivers == 0 and ["message", "news", "1"] in others
+    publisher("PUBLISH news 2")
+    assert wire.rest() == [0, ["message", "news", "1"], ["message", "news", "2"]]
 
 
 def test_only_the_replies_of_a_whole_transaction_wait_for_its_exec():

@@ -299,7 +299,10 @@ class ReplyQueue:
                 ready = replies.index(None)
                 parts.append(b"".join(replies[:ready]))  # type: ignore[arg-type]
                 replies[:ready] = [b""] * ready
-                break
+                if ready < len(replies) - 1 or not self._has_messages_behind_blocked():
+                    break
+                batches.rotate()  # They have waited only for the replies before the blocked command.
+                continue
             parts.append(b"".join(replies))  # type: ignore[arg-type]
             batches.popleft()
             if not isinstance(batch, _Pushes):
@@ -310,6 +313,11 @@ class ReplyQueue:
         elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
             self._order.forget_sent()
         return b"".join(parts)
+
+    def _has_messages_behind_blocked(self) -> bool:
+        """Returns whether the first batch has the blocked command, and only messages follow it."""
+        is_followed = len(self.batches) == 2 and isinstance(self.batches[1], _Pushes)
+        return is_followed and self.blocked is not None and not self._transport.closing
 
     def end_deferred(self) -> None:
         """Runs the deferred answers of a closed connection, and drops its large replies. Queued writes may wait for either."""
