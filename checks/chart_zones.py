@@ -275,6 +275,15 @@ def late(region: Region) -> None:
     check(len(region.expect()) == 3, "three zones have pods")
 
 
+def least(region: Region) -> None:
+    """With `zones.min`, pods wait for the third zone, also by a template."""
+    region.add_machines("ab")
+    region.apply(6, min=3)
+    region.expect(pending=2 if region.by_template else 1)
+    region.add_machines("c")
+    check(len(region.expect()) == 3, "three zones have pods")
+
+
 def upgrade(region: Region) -> None:
     """The chart of 0.8.0 is upgraded, although its first pods share a zone. A further upgrade restarts nothing."""
     advised = {"min": 3} if region.by_template else {}  # by the manual of 0.8.0
@@ -302,7 +311,7 @@ def narrow(region: Region) -> None:
     region.expect(EVEN)
 
 
-CASES = {case.__name__: case for case in (outage, tainted, cordoned, uneven, late, upgrade, narrow)}
+CASES = {case.__name__: case for case in (outage, tainted, cordoned, uneven, late, least, upgrade, narrow)}
 
 
 def work(options: argparse.Namespace) -> None:

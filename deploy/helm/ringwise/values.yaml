@@ -16,12 +16,12 @@ processes: null
 # Choose it at the first installation. If a pod comes back in another zone, `status` says so.
 zones:
   enabled: false
-  # While fewer zones have machines, one of the separate pods stays pending. Default: the length of `separatePods` if you set it.
+  # While fewer zones have machines, a pod stays pending. Default: the length of `separatePods` if you set it.
   # Otherwise `helm install` sets 3, or `expect` if that is less, and `helm upgrade` keeps what is set. It needs Kubernetes 1.28.
   min: null
   # The numbers of the pods that must be in different zones. Default: `helm install` takes the first three, or `min`, and
-  # `helm upgrade` takes pods that are in different zones. `helm template` cannot see where the pods are, so no pod waits for
-  # a missing zone. Set [0, 1, 2] for a new cluster whose zones may not all have machines yet.
+  # `helm upgrade` takes pods that are in different zones. `helm template` cannot see where the pods are, so it separates
+  # none. Set [0, 1, 2] for a new cluster whose zones may not all have machines yet.
   separatePods: null
   # The label of a pod that names its zone. In Kubernetes 1.33, the feature gate copies only topology.k8s.io/zone, which you would
   # have to give to the machines.

@@ -44,6 +44,11 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /*
+Without the cluster, Helm cannot name separate pods, so `zones.min` has to count all of them. Beside a zone without pods, each
+other zone then takes its share, and no more. So a new cluster waits for that zone, and the pods of a running one come back.
+*/}}
+{{- $countsAllPods := and $zones.enabled $zones.min (not $zones.separatePods) (not (lookup "apps/v1" "StatefulSet" .Release.Namespace "")) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -84,14 +89,14 @@ spec:
           {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
+          maxSkew: {{ if $countsAllPods }}{{ max 1 (div .Values.replicas $zonesMin) }}{{ else }}1{{ end }}
           {{- if and $zones.enabled $zonesMin }}
           minDomains: {{ $zonesMin }}
           {{- end }}
           whenUnsatisfiable: {{ ternary "ScheduleAnyway" "DoNotSchedule" (not $zones.enabled) }}
           labelSelector:
             matchLabels: {{ toJson $term.labelSelector.matchLabels }}
-            {{- if $zones.enabled }}
+            {{- if and $zones.enabled (not $countsAllPods) }}
             matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ include "ringwise.separatePods" . }}}]
             {{- end }}
       {{- if $processes }}
