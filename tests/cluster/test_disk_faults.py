@@ -492,10 +492,14 @@ def test_flushall_frees_a_nearly_full_disk_without_a_restart(tmp_path, is_flushe
         node.wait_for_reserve()
         for number in range(1, 121):
             node.write(f"key:{number}", LARGE, "0")
-            if is_flushed and number == 110:  # a compaction frees the log first, which must not make room for the rest
+            if is_flushed and number == 70:  # To compact the other keys takes more room than the node has kept free.
                 until(partial(node.has_ended, node.ask("RW.COMPACT")), "the first compaction")
         if is_flushed:
             node.ask("SAVE")
+            node.kill()  # A compaction would first free the log, and so make room for itself.
+            node.start(1)
+            node.ask("SAVE")
+            node.wait_for_reserve()
         disk.sync()
         disk.fill(leave_bytes=2 * MEBIBYTE)
         if is_flushed:
