@@ -78,8 +78,9 @@ def test_a_failed_sync_loses_bytes_that_the_next_one_does_not_bring_back() -> No
     with pytest.raises(OSError, match="input/output"):
         file.sync()
     disk.fail_syncs = False
+    file.append([b"three"])
     file.sync()
-    assert disk.read("log") == b"one"
+    assert disk.read("log") == b"one\0\0\0three"
 
 
 def test_replace_is_atomic_and_durable() -> None:

@@ -6,8 +6,8 @@
   noise may follow it, as from blocks that were allocated but not written.
 
 `replace` and `truncate` are atomic, and durable when they return, as `OsDisk` promises. After a power failure, a removed file may
-be back, unless a file was opened or replaced since. A failed sync loses the unsynced bytes, as on Linux: the next sync
-"succeeds" without them. `crash_at_overwrite` cuts the power in the middle of an `overwrite`.
+be back, unless a file was opened or replaced since. A failed sync loses the unsynced bytes, as on Linux: the file keeps its
+length and has zeros there, and the next sync "succeeds". `crash_at_overwrite` cuts the power in the middle of an `overwrite`.
 """
 
 import random
@@ -174,7 +174,8 @@ class TornFile:
     def sync(self) -> None:
         self._check_process()
         if self._disk.fail_syncs:
-            del self._content.bytes[self._content.synced :]
+            content = self._content
+            content.bytes[content.synced :] = bytes(len(content.bytes) - content.synced)
             raise OSError(5, "input/output error")
         self._disk._at_step()
         self._content.synced = len(self._content.bytes)
