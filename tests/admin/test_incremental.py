@@ -26,6 +26,7 @@ class Store:
     """Lets other runs go on before each request. A listing takes a request for each page of two keys."""
 
     url = "s3://vault"
+    keeps_versions = False
 
     def __init__(self):
         self.data = {}
@@ -196,6 +197,15 @@ def test_only_new_files_travel_also_after_a_run_that_was_killed():
     assert back_up(backups, 2, [b"a", b"cccc"], finishes=False) == 4
     assert back_up(backups, 3, [b"a", b"cccc", b"d"], keep=1) == 1
     assert expect_whole(backups.store) == 1 and len(backups.store.data) == 2 + 3
+
+
+@pytest.mark.parametrize("ended_ms", [-(10**18), 253_402_300_799_000, 10**18])
+def test_an_absurd_end_gives_way_to_the_time_of_the_summary(ended_ms):
+    backups = new_place()
+    IncrementalUpload(backups.store, name_of(1), {SNAPSHOT: []}, pytest.fail).finish(
+        Summary(State.COMPLETE, ended_ms, 1, [SNAPSHOT])
+    )
+    assert [(each.ended_ms, each.fault) for each in backups.catalog()] == [(1_000, "")]
 
 
 def test_a_run_that_a_later_one_has_removed_fails():

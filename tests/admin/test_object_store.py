@@ -3,7 +3,7 @@
 import os
 import time
 from datetime import timedelta
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
 import obstore.store
@@ -14,19 +14,27 @@ from ringwise.admin import object_store
 from ringwise.admin.object_store import ObjectStore, StoreError
 
 URL = "s3://vault/backups"
+CUT, STALLED, SILENT = "cut", "stalled", "silent"
 
 
 class EmptyStore(BaseHTTPRequestHandler):
     def answer(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         body = b"<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"
-        self.send_response(self.server.statuses.pop() if self.server.statuses else 200)
+        status = self.server.statuses.pop() if self.server.statuses else 200
+        self.server.requests.append(f"{self.command} {self.path}")
+        if status == SILENT:
+            self.rfile.read()  # until the client gives up
+            return
+        self.send_response(200 if status in (CUT, STALLED) else status)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("ETag", "1")
         self.end_headers()
-        self.wfile.write(body)
+        self.wfile.write(body[:10] if status in (CUT, STALLED) else body)
+        if status == STALLED:
+            self.rfile.read()
 
-    do_GET = do_PUT = do_POST = answer  # noqa: N815
+    do_GET = do_PUT = do_POST = do_DELETE = answer  # noqa: N815
 
 
 @pytest.fixture(autouse=True)
@@ -41,8 +49,9 @@ def server(monkeypatch):
         return real(bucket, retry_config={**retry_config, "backoff": pauses}, **options)
 
     monkeypatch.setattr(obstore.store, "S3Store", hasty)
-    with HTTPServer(("127.0.0.1", 0), EmptyStore) as server:
-        server.statuses = []
+    monkeypatch.setattr(object_store, "PAUSE_S_MIN", 0.001)
+    with ThreadingHTTPServer(("127.0.0.1", 0), EmptyStore) as server:
+        server.statuses, server.requests = [], []
         use_store_at(monkeypatch, server.server_port)
         Thread(target=server.serve_forever, args=[0.01]).start()
         yield server
@@ -58,6 +67,36 @@ def test_a_busy_store_is_asked_until_it_serves(server, status):
     with store.upload("20260101-000000.000.tar", 5) as stream:
         stream.write(b"files")
     assert not server.statuses
+
+
+@pytest.mark.parametrize("fault", [CUT, STALLED, SILENT])
+def test_a_listing_that_breaks_off_is_repeated(server, monkeypatch, fault):
+    monkeypatch.setattr(object_store, "SILENCE_S", 0.05)
+    store = ObjectStore(URL, print)
+    for _ in ("the first listing", "a later one"):
+        server.statuses = [fault]
+        assert store.objects() == {} and not server.statuses
+
+
+def test_silent_writes_and_deletions_are_repeated(server, monkeypatch):
+    monkeypatch.setattr(object_store, "SILENCE_S", 0.05)
+    store = ObjectStore(URL, print)
+    server.statuses = [200, SILENT, 200, SILENT]
+    store.write("a", b"1")
+    store.remove(["a"])
+    assert [*dict.fromkeys(server.requests)] == ["PUT /vault/backups/a", "DELETE /vault/backups/a"]
+    assert not server.statuses
+    server.statuses = [SILENT, 200]  # The upload begins, and its part gets no answer.
+    with store.upload("b", 5) as stream:
+        stream.write(b"files")
+    assert not server.statuses
+
+
+def test_listings_that_always_break_off_end_in_an_error(server, monkeypatch):
+    monkeypatch.setattr(object_store, "PATIENCE_S", 0.05)
+    server.statuses = [CUT] * 1_000
+    with pytest.raises(StoreError, match=r"break off$"):
+        ObjectStore(URL, print).objects()
 
 
 def test_only_time_ends_the_tries_and_the_credentials_get_no_blame(server, monkeypatch):

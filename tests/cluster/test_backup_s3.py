@@ -132,6 +132,16 @@ def test_an_upload_that_breaks_removes_no_good_backup(s3, source, monkeypatch, f
     assert len(objects(s3, fault)) == 2 and objects(s3, fault)[0] > good[0]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("options", [[], ["--incremental"]])
+def test_keep_says_that_a_versioned_bucket_frees_nothing(s3, source, options):
+    s3.create_bucket(Bucket=(bucket := f"versioned{len(options)}"))
+    backup = "backup", f"s3://{bucket}/x", "--keep", 1, *options, "--port", source.port
+    assert "keeps versions" not in ringwise(*backup) + ringwise(*backup)
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    assert "expires noncurrent versions" in ringwise(*backup)
+
+
 def test_a_wrong_url_gets_a_quick_error(source):
     assert "does not exist" in ringwise("backup", "s3://typo/x", "--port", source.port, code=1)
     assert "has no backup" in ringwise("restore", "s3://vault/empty", "--bucket", "shop", "--port", source.port, code=1)

@@ -9,14 +9,20 @@ import io
 import os
 import re
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from queue import Full, Queue
-from typing import Any, BinaryIO, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, TypeVar, cast
 
 from ringwise.runtime.settings import StartError
+
+if TYPE_CHECKING:
+    from obstore.store import S3Store
+
+T = TypeVar("T")
 
 SCHEME = "s3://"
 PART_BYTES_MIN = 8 * 1024 * 1024
@@ -27,6 +33,9 @@ READ_BYTES = 8 * 1024 * 1024
 REQUESTS_AT_ONCE = 8  # This holds for small objects.
 PATIENCE_S = 180.0  # for one request. It is repeated with its first signature, which S3 accepts only for minutes
 FIRST_RETRIES = 3
+PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 15.0  # between two tries, as obstore has them
+SILENCE_S = 30.0  # A request that gets no byte for so long is repeated.
+SLOWEST_BYTES_PER_S = 256 * 1024  # obstore counts the time in which it sends as silence, so an upload gets that on top.
 NO_PROFILES = (
     "AWS_PROFILE is ignored; to use the keys of a profile, first run: "
     'eval "$(aws configure export-credentials --format env)"'
@@ -36,6 +45,7 @@ _ENDPOINTS = "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"  # the fi
 _SIGNED = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"
 _URL = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\])(:(?P<port>\d{1,5}))?(/[\w./~%-]*)?", re.ASCII | re.IGNORECASE)
 _BUSY = re.compile(r"status code: ((?:5\d\d|429)[\w ]*)")
+_BROKEN = re.compile(r"HTTP error: (error sending request|.*response body.*)")
 _SETTINGS = "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL say how to reach it"
 
 
@@ -45,6 +55,14 @@ class StoreError(StartError):
 
 class StoreBusy(StoreError):
     """It answers, but cannot serve for now."""
+
+
+class ConnectionBroken(StoreError):
+    """A request has got no whole reply."""
+
+
+class ReplyCut(ConnectionBroken, StoreBusy):
+    """The store has begun its reply, so its address is right."""
 
 
 class ObjectMissing(StoreError):
@@ -60,32 +78,37 @@ class ObjectStore:
     """Keys are relative to the prefix of the URL. All methods raise StoreError."""
 
     def __init__(self, url: str, warn: Callable[[str], None]) -> None:
-        from obstore.store import S3Store  # it takes long to import, and few commands need it
-
         bucket, _, path = url.removeprefix(SCHEME).partition("/")
         prefix = path.strip("/")
         self.url = f"{SCHEME}{bucket}/{prefix}".rstrip("/")
         if not re.fullmatch(r"[\w.-]+", bucket, re.ASCII):
             raise StoreError(f"a URL is {SCHEME}BUCKET/PREFIX, without credentials: {_SETTINGS}")
         self._warn = warn
-        endpoint = _checked_endpoint()
+        self._bucket, self._prefix, self._endpoint = bucket, prefix, _checked_endpoint()
         if os.environ.get("AWS_PROFILE"):
             warn(NO_PROFILES)
-        with self._errors():
-            self._impatient, self._store = (
-                S3Store(
-                    bucket,
-                    prefix=prefix or None,
-                    config={"endpoint": endpoint} if endpoint else None,
-                    client_options={
-                        "allow_http": endpoint.lower().startswith("http:"),
-                        "timeout": timedelta(minutes=10),
-                    },
-                    retry_config={"max_retries": retries, "retry_timeout": timedelta(seconds=PATIENCE_S)},
-                )
-                for retries in (FIRST_RETRIES, sys.maxsize)
-            )
+        self._impatient, self._store = self._client(retries=FIRST_RETRIES), self._client()
         self._has_answered = False
+        self.keeps_versions = False  # The reply to a write tells this. A deletion then frees no space.
+
+    def _client(self, retries: int = sys.maxsize, sent_bytes: int = 0) -> S3Store:
+        """Returns a client whose requests send at most so many bytes at once."""
+        from obstore.store import S3Store  # it takes long to import, and few commands need it
+
+        silence = timedelta(seconds=SILENCE_S + sent_bytes / SLOWEST_BYTES_PER_S)
+        with self._errors():
+            return S3Store(
+                self._bucket,
+                prefix=self._prefix or None,
+                config={"endpoint": self._endpoint} if self._endpoint else None,
+                client_options={
+                    "allow_http": self._endpoint.lower().startswith("http:"),
+                    "read_timeout": silence,
+                    "timeout": silence + timedelta(minutes=10),
+                },
+                retry_config={"max_retries": retries, "retry_timeout": timedelta(seconds=PATIENCE_S)},
+                disable_bulk_delete=True,  # Some stores lack DeleteObjects.
+            )
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -97,9 +120,26 @@ class ObjectStore:
             text = str(error).partition("\n\nDebug source")[0]
             if status := _BUSY.search(text):
                 raise StoreBusy(f"{self.url}: the store keeps answering {status[1].strip()}") from error
+            if (broken := _BROKEN.search(text)) and "body" in broken[1]:
+                raise ReplyCut(f"{self.url}: the replies of the store break off") from error
+            if broken:
+                raise ConnectionBroken(f"{self.url}: {text}; {_SETTINGS}") from error
             told = re.search(r"<Message>(.*?)</Message>", text, re.DOTALL)
             kind = ObjectMissing if isinstance(error, FileNotFoundError) else StoreError
             raise kind(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
+
+    def _repeated(self, request: Callable[[], T]) -> T:
+        """Runs a request that may be repeated. obstore repeats neither a listing that is cut, nor a silent deletion."""
+        deadline_s, pause_s = time.monotonic() + PATIENCE_S, PAUSE_S_MIN
+        while True:
+            try:
+                with self._errors():
+                    return request()
+            except ConnectionBroken:
+                if time.monotonic() > deadline_s:
+                    raise
+            time.sleep(pause_s)
+            pause_s = min(PAUSE_S_MAX, 2 * pause_s)
 
     def _objects(self, folder: str | None) -> Sequence[Any]:
         """Every command begins with this. An address that has never answered is probably wrong, so nobody waits for it."""
@@ -110,8 +150,7 @@ class ObjectStore:
                     return self._impatient.list_with_delimiter(folder)["objects"]
             except StoreBusy as error:
                 self._warn(f"{error}; trying again for up to {PATIENCE_S:.0f} s")
-        with self._errors():
-            return self._store.list_with_delimiter(folder)["objects"]
+        return self._repeated(lambda: self._store.list_with_delimiter(folder)["objects"])
 
     def objects(self, folder: str | None = None) -> dict[str, StoredObject]:
         """Returns the objects directly under the prefix, or in a folder of it, by their keys."""
@@ -121,15 +160,17 @@ class ObjectStore:
         }
 
     def read(self, key: str) -> bytes:
-        with self._errors():
-            return self._store.get(key).bytes().to_bytes()
+        return self._repeated(lambda: self._store.get(key).bytes().to_bytes())
 
     def head(self, key: str, size: int) -> tuple[bytes, Mapping[str, str]]:
         """Returns the first bytes of an object, and its metadata."""
-        with self._errors():
+
+        def request() -> tuple[bytes, Mapping[str, str]]:
             result = self._store.get(key, options={"range": (0, size)})
             metadata = result.attributes
             return result.bytes().to_bytes(), metadata
+
+        return self._repeated(request)
 
     def pieces(self, key: str, size: int) -> Iterator[bytes]:
         """Yields the content of an object. Each piece is a request of its own, which is repeated if it fails."""
@@ -146,12 +187,14 @@ class ObjectStore:
         return cast("BinaryIO", io.BufferedReader(_Ranges(read), ahead_bytes or READ_BYTES))
 
     def _range(self, key: str, start: int, end: int) -> bytes:
-        with self._errors():
-            return self._store.get_range(key, start=start, end=end).to_bytes()
+        return self._repeated(lambda: self._store.get_range(key, start=start, end=end).to_bytes())
 
     def write(self, key: str, data: bytes) -> None:
-        with self._errors():
-            self._store.put(key, data, use_multipart=False)
+        client = self._client(sent_bytes=len(data))
+        self._note_version(self._repeated(lambda: client.put(key, data, use_multipart=False))["version"])
+
+    def _note_version(self, version: str | None) -> None:
+        self.keeps_versions = version not in (None, "null")
 
     def remove(self, keys: Sequence[str]) -> None:
         """Deletes them in any order. A key need not exist."""
@@ -159,8 +202,8 @@ class ObjectStore:
             list(pool.map(self._remove, keys))
 
     def _remove(self, key: str) -> None:
-        with suppress(ObjectMissing), self._errors():
-            self._store.delete(key)
+        with suppress(ObjectMissing):
+            self._repeated(lambda: self._store.delete(key))
 
     @contextmanager
     def upload(self, key: str, size: int, metadata: dict[str, str] | None = None) -> Iterator[BinaryIO]:
@@ -175,8 +218,12 @@ class ObjectStore:
 
         def put() -> None:
             part_bytes = max(PART_BYTES_MIN, size // PARTS_MAX + 1)
+            client = self._client(sent_bytes=min(size, part_bytes * PARTS_AT_ONCE))
             with self._errors():
-                self._store.put(key, taken(), attributes=metadata, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+                stored = client.put(
+                    key, taken(), attributes=metadata, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE
+                )
+            self._note_version(stored["version"])
 
         with ThreadPoolExecutor(1) as pool:
             stream = _Pieces(pieces, upload := pool.submit(put))

@@ -20,7 +20,7 @@ from ringwise.admin.object_store import REQUESTS_AT_ONCE, ObjectMissing, ObjectS
 from ringwise.core.cluster.document import Document
 from ringwise.storage.backups.backup import BACKUP_NAME
 from ringwise.storage.backups.backup_archive import first_snapshot, unpack
-from ringwise.storage.backups.catalog import SavedBackup, State
+from ringwise.storage.backups.catalog import SavedBackup, State, is_date
 from ringwise.storage.backups.dates import future_warnings, recency
 from ringwise.storage.backups.retention import Keep, outdated
 from ringwise.storage.errors import BackupUnusable
@@ -28,6 +28,7 @@ from ringwise.storage.errors import BackupUnusable
 ARCHIVE = ".tar"
 HEAD_BYTES = 4 * 1024  # They have the header of a file in an archive, also with a long name.
 _BACKUP_KEY = re.compile(rf"({BACKUP_NAME.pattern})(\.partial)?\.(tar|json)")
+_NUMBER = re.compile(r"[0-9]{1,18}")
 _STATE, _ENDED_MS = "ringwise-state", "ringwise-ended-ms"  # Archives have this metadata from 0.8.0 on.
 
 
@@ -112,6 +113,11 @@ class S3Backups:
             [each.key if each.key.endswith(ARCHIVE) else each.name + incremental.LIST for each in removed]
         )
         incremental.sweep(self.store)
+        if removed and self.store.keeps_versions:
+            self._warn(
+                f"{self.store.url} keeps versions, so the removed backups still take their space, "
+                "unless a lifecycle rule of the S3 bucket expires noncurrent versions"
+            )
         return [each.name for each in removed]
 
     def _warn_of_dates(self, backups: Iterable[SavedBackup]) -> None:
@@ -119,21 +125,25 @@ class S3Backups:
             self._warn(warning)
 
     def _described(self, saved: SavedBackup) -> SavedBackup | None:
-        """Returns None if it was removed since the listing."""
+        """Returns None if it was removed since the listing. If its end is no date, the later time of its object counts."""
         try:
             if saved.state == State.UNFINISHED:
                 return saved._replace(snapshots=tuple(incremental.read_list(self.store, saved.name).snapshots))
             if saved.key.endswith(ARCHIVE):
                 head, metadata = self.store.head(saved.key, min(saved.size, HEAD_BYTES))
-                ended_ms = metadata.get(_ENDED_MS, "")
+                text = metadata.get(_ENDED_MS, "")
+                ended_ms = int(text) if _NUMBER.fullmatch(text) else 0
                 return saved._replace(
                     state=State.ALL_WRITES if metadata.get(_STATE) == State.ALL_WRITES else saved.state,
-                    ended_ms=int(ended_ms) if ended_ms.isdecimal() else saved.ended_ms,
+                    ended_ms=ended_ms if is_date(ended_ms) else saved.ended_ms,
                     snapshots=(first_snapshot(head),),
                 )
             summary = incremental.read_summary(self.store, saved.key)
             return saved._replace(
-                state=summary.state, ended_ms=summary.ended_ms, size=summary.size, snapshots=tuple(summary.snapshots)
+                state=summary.state,
+                ended_ms=summary.ended_ms if is_date(summary.ended_ms) else saved.ended_ms,
+                size=summary.size,
+                snapshots=tuple(summary.snapshots),
             )
         except ObjectMissing:
             return None

@@ -22,6 +22,8 @@ from ringwise.storage.backups.backup import (
 from ringwise.storage.backups.dates import NAME_FORMAT
 from ringwise.storage.errors import StorageError
 
+_DATES_END_MS = 1000 * datetime(9999, 1, 1, tzinfo=UTC).timestamp()
+
 
 class State(StrEnum):
     """The values are stored, and programs read them."""
@@ -54,6 +56,11 @@ class SavedBackup(NamedTuple):
         return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
 
 
+def is_date(wall_ms: int) -> bool:
+    """Returns whether a stored time can be shown in every time zone."""
+    return 0 < wall_ms < _DATES_END_MS
+
+
 def partial_state(document: Document, present: Collection[NodeId]) -> State:
     """Returns the state of a backup that has the snapshots of only these members."""
     return State.PARTIAL if slots_at_risk(document, present) else State.ALL_WRITES
@@ -83,7 +90,7 @@ def _described(path: Path) -> SavedBackup:
 
 def _ended_ms(snapshot: Snapshot) -> int:
     """The manifest of an earlier release has only the time of its file. If a tool has reset that, the backup's start counts."""
-    if snapshot.manifest.ended_ms:
+    if is_date(snapshot.manifest.ended_ms):
         return snapshot.manifest.ended_ms
     began = datetime.strptime(snapshot.manifest.backup, NAME_FORMAT).replace(tzinfo=UTC)
     return round(1000 * max(began.timestamp(), (snapshot.path / MANIFEST).stat().st_mtime))
