@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
-from itertools import islice
+from itertools import filterfalse, islice
 from types import SimpleNamespace
 from typing import TypeVar
 
@@ -14,7 +14,7 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of
 from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.versions import is_dead
@@ -26,6 +26,7 @@ from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.sink import Sink
 from ringwise.sim.lockstep import LockstepCluster
 from ringwise.sim.nodes import document_of
+from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import cut
 
@@ -163,6 +164,17 @@ class DictStore:
             then(None if names is None else [(rkey, self.records[rkey][:8]) for rkey in listed], upto)
 
         return self.names(b"", start, end, limit, named)
+
+    def part_hashes(self, start, end, part_bits, limit, then):
+        def listed(page, upto):
+            hashes = PartHashes(start, end, part_bits)
+            hashes.add_memory(dict(page or ()), set(filterfalse(is_memory_row, self.live)))
+            hashes.answer(then, page, upto)
+
+        return self.digests(start, end, limit, b"", listed)
+
+    def records_in(self, slot):
+        return sum(self.position_of(rkey) >> POSITION_BITS == slot for rkey in self.records)
 
     def read_range(self, start, end, limit, wanted, bytes_max, then):
         def named(names, upto):

@@ -70,6 +70,7 @@ from ringwise.storage.store import Store
 from ringwise.storage.summaries import catch_up
 from ringwise.storage.summaries.bucket import BucketSummary
 from ringwise.storage.walks import walk
+from ringwise.storage.walks.part_hashes import PartHashes
 
 POWER = Scenario(power=True, work_ms=100.0, faults=("crash all after a reply",), mix=WRITES)
 LOST_TAILS = replace(POWER, faults=("crash after a send",), mix=replace(WRITES, kinds=(("set", 1),), keys=60))
@@ -119,6 +120,7 @@ SLOW = Scenario(
 # A coordinator has missed the last write of a key, and with it the time of a faster clock.
 SKEWED = Scenario(faults=("skew", "loss"), mix=Mix(kinds=(("set", 1),), levels=(("quorum", 1),), keys=1, stampede=0.0))
 REPAIRS = replace(NETWORK, repairs=True)
+LARGE_SLOT = replace(REPAIRS, hints=False, mix=replace(WRITES, tag=b"{t}", keys=150))
 HINTS = replace(NETWORK, mix=WRITES, hints=True)  # few reads, since they repair what handoff forgets
 # Each key is written about once, so a lost write stays lost.
 ONCE = replace(WRITES, kinds=(("set", 1),), keys=1000, stampede=0.0)
@@ -532,6 +534,11 @@ def difference_believed_once(patch: Patch) -> None:
     patch.setattr(RangeSync, "fetch", lambda self, batch, **_: fetch(self, batch))
 
 
+def parts_hashed_without_memory(patch: Patch) -> None:
+    """R5: the hashes below a large leaf leave out the rows of the memtable."""
+    patch.setattr(PartHashes, "add_memory", lambda *_: None)
+
+
 def tree_not_updated_by_merges(patch: Patch) -> None:
     """R5: the tree does not follow records that a replica merges."""
     merge = Replica._merge
@@ -752,6 +759,7 @@ FAULTS: list[Fault] = [
     (estimate_replaces_unread_versions, replace(ADDING, mix=ESTIMATES), {"member"}),
     (newest_estimate_shown_alone, racing(ESTIMATES), {"member"}),
     (difference_believed_once, SLOW, {"needless"}),
+    (parts_hashed_without_memory, LARGE_SLOT, {"repaired"}),
     (tree_not_updated_by_merges, REPAIRS, {"tree"}),
     (refutation_ignored, replace(NETWORK, faults=("partition", "pause")), {"unseen"}),
     (suspected_too_briefly, PAUSES, {"death"}),
@@ -809,6 +817,16 @@ def test_owners_that_copy_each_difference_in_bulk_lose_nothing(scenario, monkeyp
     monkeypatch.setattr(range_sync, "MUCH", 1)
     for seed in (1, 2):
         assert run_short(seed, scenario).violations == []
+
+
+@pytest.mark.parametrize("memtable_bytes", [5_000, 1_000_000], ids=["on disk", "in memory"])
+@pytest.mark.long
+def test_owners_of_a_large_slot_become_equal_by_the_hashes_of_parts(memtable_bytes, monkeypatch):
+    answers, answer = [], PartHashes.answer
+    monkeypatch.setattr(PartHashes, "answer", lambda *given: answers.append(answer(*given)))
+    for seed in (1, 2):
+        assert run_short(seed, replace(LARGE_SLOT, memtable_bytes=memtable_bytes)).violations == []
+    assert answers
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""An owner that has missed many writes copies them in bulk, and at the first look (R5)."""
+"""An owner that has missed many writes copies them in bulk, and at the first look. It finds a few by hashes (R5)."""
 
 from dataclasses import replace
 
@@ -6,14 +6,18 @@ import pytest
 from tests.core.nodes import Cluster
 from tests.core.replacing import LIVE
 
+from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
+from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.repair import comparison, hash_responder, range_sync
+from ringwise.core.repair.merkle_tree import LEAF_SHIFT, leaf_of
 from ringwise.core.repair.range_sync import JOINS_MAX
 from ringwise.core.timers import SOON
 
@@ -140,3 +144,123 @@ def test_a_turn_joins_only_a_part_of_a_page():
     outage.repair.begin()
     assert outage.until(outage.is_equal, 500)
     assert max(len(decode_chunk(chunk).rkeys) for chunk in outage.store.log) == JOINS_MAX
+
+
+SLOT = slot_of(b"tag")
+START = SLOT << POSITION_BITS
+LEAF = [key for key in (b"{tag}%d" % number for number in range(6_400)) if not leaf_of(0, key)]
+
+
+class LargeLeaf(Outage):
+    """All have the keys of the first leaf of a slot, and it counts as large. It records the third node's questions."""
+
+    def __init__(self, patch):
+        super().__init__(replace(CONFIG, repair_confirm_ms=100))
+        patch.setattr(range_sync, "LARGE_SLOT_KEYS", 10)
+        patch.setattr(comparison, "PARTS_MIN", 64)
+        patch.setattr(hash_responder, "PARTS_MAX", 8)
+        self.write(LEAF, (0, 1, 2), age_ms=90_000)
+        self.keys = sorted(LEAF, key=lambda key: self.store.position_of(LIVE.row_key(key)))
+        self.listed, self.hashed = [], []
+        for node in self.cluster.nodes[:2]:
+            for kind in (messages.GetHashes, messages.GetDigests):
+                node._receivers[kind] = self._recording(node._receivers[kind])
+
+    def _recording(self, receive):
+        def record(link, question):
+            if isinstance(question, messages.GetDigests):
+                positions = map(self.store.position_of, map(LIVE.row_key, LEAF))
+                self.listed += [each for each in positions if question.start <= each < question.end]
+            elif question.level == messages.PARTS:
+                self.hashed.append(question.numbers)
+            receive(link, question)
+
+        return record
+
+    def run_round(self):
+        self.repair.begin(SLOT)
+        assert self.until(lambda: not self.repair.running, 5_000)
+
+
+@pytest.mark.parametrize("limit", [2500, 5], ids=["whole answers", "short answers"])
+def test_of_a_large_leaf_only_the_parts_that_differ_are_listed(monkeypatch, limit):
+    monkeypatch.setattr(hash_responder, "HASHED_KEYS_MAX", limit)
+    outage = LargeLeaf(monkeypatch)
+    outage.write([outage.keys[0], outage.keys[-1]])
+    outage.write([outage.keys[50]], (2,))
+    outage.run_round()
+    assert outage.is_equal() and not outage.repair.report.left_out and len(outage.listed) < len(LEAF) / 3
+
+
+def test_the_rest_of_a_leaf_is_not_read_once_its_difference_is_found(monkeypatch):
+    outage = LargeLeaf(monkeypatch)
+    outage.write(outage.keys[:2])
+    outage.run_round()
+    assert outage.is_equal() and len(outage.hashed) == 1
+
+
+def test_a_large_leaf_is_not_read_for_a_write_that_was_under_way(monkeypatch):
+    outage = LargeLeaf(monkeypatch)
+    outage.write(LEAF[:1])
+    rkey, records_in = LIVE.row_key(LEAF[0]), outage.store.records_in
+
+    def arrive(slot):
+        outage.store.put(slot, rkey, None, outage.cluster.stores[0].records[rkey])
+        return records_in(slot)
+
+    outage.store.records_in = arrive
+    outage.run_round()
+    assert outage.is_equal() and not outage.hashed and not outage.listed
+
+
+@pytest.mark.parametrize("at", [(0, 1), (2,)], ids=["the peers", "this node"])
+def test_parts_without_hashes_are_listed(monkeypatch, at):
+    outage = LargeLeaf(monkeypatch)
+    outage.write(outage.keys[-1:])
+    for number in at:
+        outage.cluster.stores[number].part_hashes = lambda *given: given[-1]([]) or True
+    outage.run_round()
+    assert outage.is_equal() and not outage.repair.report.left_out
+
+
+@pytest.mark.parametrize("trouble", ["unreadable", "busy"])
+def test_a_large_leaf_that_the_peers_cannot_read_is_reported(monkeypatch, trouble):
+    outage = LargeLeaf(monkeypatch)
+    outage.write(LEAF[:1])
+    for store in outage.cluster.stores[:2]:
+        store.fail_walks = True
+        if trouble == "busy":
+            store.part_hashes = lambda *_: False
+    outage.run_round()
+    assert list(outage.repair.report.left_out.values()) == [{SLOT}] * 2
+
+
+def test_nobody_is_asked_about_parts_under_the_format_before(monkeypatch):
+    outage = LargeLeaf(monkeypatch)
+    outage.write(LEAF[:1])
+    outage.cluster.nodes[2].topology.format = FORMAT_BEFORE
+    outage.run_round()
+    assert outage.is_equal() and not outage.hashed
+
+
+@pytest.mark.parametrize(
+    "numbers",
+    [
+        [],
+        [START, START + 8, -1],
+        [START, START + 8, 1 << 60],
+        [START, START, 3],
+        [START, START + 9, 3],
+        [START, START + (1 << LEAF_SHIFT), 0],
+        [START - 8, START + 8, 3],
+        [-8, 0, 3],
+        [1 << 62, (1 << 62) + 8, 3],
+    ],
+)
+def test_a_question_that_names_no_parts_of_a_slot_gets_no_hashes(numbers):
+    cluster = Cluster()
+    asker, node, _ = cluster.nodes
+    link = cluster.back[asker.id, node.id]
+    node.receive(link, messages.GetHashes(7, node.topology.epoch, messages.PARTS, numbers))
+    cluster.step(node)
+    assert messages.decode(link.wire[-1][8:]) == messages.HashesReply(7, [], 0)

@@ -22,6 +22,7 @@ class Format(IntEnum):
     KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, which `ringwise undo` brings back (S13)
     ABANDONED_WRITES = 17  # 0.9.0: a node tells an owner for which forwarded operations it still waits (R22)
     NAMED_SLOTS = 17  # 0.9.0: members tell each other which slots their maps for cluster clients give them (R9)
+    PART_HASHES = 17  # 0.9.0: owners compare the parts of a large Merkle leaf by their hashes (R5)
 
 
 FORMAT = 17  # the newest that this version can read, and that of the features of 0.9.0

@@ -25,6 +25,7 @@ READS_AT_ONCE = 8
 
 NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
+HashesCallback: TypeAlias = Callable[[list[int]], None]
 # (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
 DueCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]], int, int], None]
 # (expiry, row key, what has expired) of keys or their fields, and the time up to which all were told before.
@@ -230,6 +231,16 @@ class Store(Protocol):
         `wanted` has a byte for each slot, 1 or 0. If it is empty, all are wanted, and the leaves of the tree that lie completely
         in the range are corrected.
         """
+
+    def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
+        """Hashes the parts of a range within one slot, as the tree hashes its leaves. A part has 2 ** `part_bits` positions.
+
+        `then` gets the hashes of the first parts, as far as about `limit` rows reach, and none if the disk could not be read.
+        It is called at once or in a later turn. Returns False if too many wait (B4).
+        """
+
+    def records_in(self, slot: int) -> int:
+        """Returns about how many records the tree of a slot stands for."""
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """As `digests`, for the `memory` buckets alone, which are in no tree (S7)."""

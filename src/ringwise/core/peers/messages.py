@@ -301,13 +301,14 @@ class GetHashes(_Request, frozen=True, tag=10):
     """Asks for hashes of the Merkle trees over the slots that both nodes own (R5). Both nodes need the same epoch."""
 
     level: int
-    numbers: list[int]  # groups at level SLOTS, slots at level LEAVES
+    numbers: list[int]  # groups at level SLOTS, slots at level LEAVES; start, end and `part_bits` at level PARTS
 
 
 ROOT = 0
 GROUPS = 1
 SLOTS = 2
 LEAVES = 3
+PARTS = 4  # of a range within one slot, each of 2 ** `part_bits` positions. The reply may have only the first ones
 
 
 class HashesReply(Answer, frozen=True, tag=11):

@@ -47,6 +47,7 @@ from ringwise.core.transfer.catch_up import CatchUp
 
 QUESTIONS_AT_ONCE = 8  # questions between two runs of the timers
 QUESTION_MS = 1.0  # what one costs both nodes, beside its keys
+HASHED_KEY_MS = 0.005  # the same for a key that is only hashed
 PATIENCE_ROUNDS = 6  # for a peer that lacks much, and makes no progress
 
 
@@ -173,7 +174,8 @@ class PeerRepair(NodeProtocol):
         for key in found.differing:
             self.exchange.add(key)
         account, (written, exchanged) = self._repair.account, self._before
-        account.spend(QUESTION_MS + cost_ms(found.listed - (0 if self._pace.has_clients else found.copied)))
+        listed = found.listed - (0 if self._pace.has_clients else found.copied)
+        account.spend(QUESTION_MS + cost_ms(listed) + HASHED_KEY_MS * found.hashed)
         while True:
             self.exchange.run()
             # Under writes, trees always differ, and mostly for no lasting reason.

@@ -1,21 +1,32 @@
 """Compares the keys of a range and the checksums of their records with those of a peer, page by page.
 
+To list a key costs ten times as much as to hash it. So of a large leaf, only the *parts* whose hashes differ are listed (R5).
+
 What this node cannot list counts as absent. Otherwise it would become an owner without these records (T4).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import partial
+from functools import partial, reduce
+from itertools import compress, count
+from operator import xor
 from typing import NamedTuple
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
 from ringwise.core.local.shared_state import NodeProtocol
+from ringwise.core.peers.messages import PARTS
+from ringwise.core.repair import hash_responder
 from ringwise.core.repair.hash_responder import HashResponder
-from ringwise.core.repair.ranges import Range
+from ringwise.core.repair.merkle_tree import LEAF_SHIFT
+from ringwise.core.repair.ranges import Range, ranges_of
 from ringwise.core.repair.report import Reason
 from ringwise.core.repair.sync_peer import SyncPeer
+
+PART_KEYS = 16  # at most, on average: to list them costs about as much as the question itself
+PARTS_MIN = 4  # of a leaf
+GAP_PARTS = 1  # between two parts that differ: to list so many more is cheaper than another question
 
 
 class DifferingKey(NamedTuple):
@@ -37,6 +48,7 @@ class Finding(NamedTuple):
     copied: int = 0  # records that this node has lacked, and has now
     peer_lacks_much: bool = False
     left_out: tuple[Reason, list[int]] | None = None  # slots that could not be compared
+    hashed: int = 0  # about so many keys were read for the hashes of their parts
 
 
 class Comparison(NodeProtocol):
@@ -52,6 +64,38 @@ class Comparison(NodeProtocol):
         while keys:
             yield (found := self.page(keys, caches))
             keys = keys.behind(found.upto)
+
+    def parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
+        """As `pages`, for a leaf of about so many keys. It lists only the parts whose hashes differ, or cannot be computed.
+
+        `difference` is the XOR of both nodes' hashes of the leaf, if known. Once the parts add up to it, the rest is equal.
+        """
+        part_bits = LEAF_SHIFT - max(PARTS_MIN - 1, key_count // PART_KEYS).bit_length()
+        found = 0
+        while leaf and found != difference:
+            asked = leaf._replace(end=min(leaf.end, leaf.start + (hash_responder.PARTS_MAX << part_bits)))
+            differences = self._compare_parts(asked, part_bits)
+            if differences:
+                first = asked.start >> part_bits
+                asked = asked._replace(end=first + len(differences) << part_bits)
+                differing = compress(count(first), differences)
+                ranges = ranges_of(differing, part_bits, lambda last, part: part - last <= 1 + GAP_PARTS)
+                found = reduce(xor, differences, found)
+            else:
+                ranges = [asked]
+            yield Finding(asked.start, hashed=key_count * (asked.end - asked.start) >> LEAF_SHIFT)
+            for keys in ranges:
+                yield from self.pages(keys)
+            leaf = leaf.behind(asked.end)
+
+    def _compare_parts(self, keys: Range, part_bits: int) -> list[int]:
+        """Returns the XOR of both nodes' hashes for each of the first parts, as far as both could compute them."""
+        self.remote.wait_for_link()
+        own = self._responder.own_parts(self._job, keys.start, keys.end, part_bits)
+        if not own:
+            return []
+        theirs = self.remote.hashes(PARTS, [keys.start, keys.start + (len(own) << part_bits), part_bits])
+        return [hashed ^ (other or 0) for hashed, other in zip(own, theirs, strict=False)]
 
     def page(self, keys: Range, caches: bool = False) -> Finding:
         (start, end, wanted), limit = keys, self._responder.page_keys

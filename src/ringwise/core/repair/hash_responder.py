@@ -14,8 +14,10 @@ from operator import itemgetter, mul
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.deltas import is_delta
-from ringwise.core.data.keys import USUAL_KEY_BYTES, is_memory_row, slots_of_range
+from ringwise.core.data.keys import POSITION_BITS, USUAL_KEY_BYTES, is_memory_row, slots_of_range
 from ringwise.core.data.plain_records import are_plain
+from ringwise.core.jobs.job import Job
+from ringwise.core.local.interface import HashesCallback
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -27,6 +29,8 @@ from ringwise.core.timers import SOON
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
 BULK_KEYS = 1000  # in a page with records: two or three milliseconds
 BULK_FRAMES = 4  # its bytes at most, in usual frames
+PARTS_MAX = 128  # in a question
+HASHED_KEYS_MAX = 2500  # for one answer about parts: two or three milliseconds, if they are in the memtable
 FOLDED_AT_ONCE = 1000  # writes: a millisecond or two
 FOLDS_MAX = (
     20  # tries of a comparison that waits for the tree; then it goes on, and may find differences that do not exist
@@ -53,6 +57,16 @@ def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
 def _to_send(record: bytes) -> bytes:
     """b"" for one that has to be read by its key."""
     return record if len(record) > DIGEST_BYTES and not is_delta(record) else b""
+
+
+def _are_parts(numbers: list[int], shared: bytes) -> bool:
+    """Returns whether the numbers of a question name up to PARTS_MAX whole parts of one shared slot."""
+    if len(numbers) != 3 or not 0 <= numbers[2] <= POSITION_BITS:
+        return False
+    start, end, part_bits = numbers
+    count, rest = divmod(end - start, 1 << part_bits)
+    slot, last = slots_of_range(start, end)
+    return not rest and 0 < count <= PARTS_MAX and slot + 1 == last and 0 <= slot < len(shared) and bool(shared[slot])
 
 
 class HashResponder(NodeProtocol):
@@ -94,6 +108,9 @@ class HashResponder(NodeProtocol):
     def send_hashes(self, link: Link, question: GetHashes, tries: int = 0) -> None:
         """Answers now, or in a later turn if the tree lacks recent writes. `tries`: those so far."""
         refusal = self._refuse_epoch(question.epoch)
+        if not refusal and question.level == messages.PARTS:
+            self._hash_parts(link, question)
+            return
         if not refusal and not self._store.fold(FOLDED_AT_ONCE) and tries < FOLDS_MAX:
             if len(self._waiting) < WAITING_MAX:
                 self._waiting.append((link, question, tries))
@@ -104,6 +121,30 @@ class HashResponder(NodeProtocol):
             refusal = 0 if ready else messages.NOT_READY
         hashes = [] if refusal else self.hashes_of(question.level, question.numbers, link.peer)
         self._peers.post(link, self._encode(HashesReply(question.id, hashes, refusal)))
+
+    def _hash_parts(self, link: Link, question: GetHashes) -> None:
+        """Answers when the store has read the rows. A question that names no parts of a shared slot gets no hashes."""
+
+        def send(hashes: list[int], refusal: int = 0) -> None:
+            refusal = self._refuse_epoch(question.epoch) or refusal
+            self._peers.post(link, self._encode(HashesReply(question.id, [] if refusal else [*hashes], refusal)))
+
+        if not _are_parts(question.numbers, self.shared_with(link.peer)):
+            send([])
+            return
+        start, end, part_bits = question.numbers
+        if not self._store.part_hashes(start, end, part_bits, HASHED_KEYS_MAX, send):
+            send([], messages.OVERLOADED)
+
+    def own_parts(self, job: Job, start: int, end: int, part_bits: int) -> list[int]:
+        """Waits for this node's own answer about parts. It is empty if the store is too busy, or cannot read them."""
+
+        def request(then: HashesCallback) -> None:
+            if not self._store.part_hashes(start, end, part_bits, HASHED_KEYS_MAX, then):
+                then([])
+
+        hashes: list[int] = job.wait(request)
+        return hashes
 
     def send_digests(self, link: Link, question: GetDigests) -> None:
         """Answers with the keys of a range, when the store has listed them."""

@@ -2,7 +2,7 @@
 
     compare hashes ─ equal ─▶ done
        ├─ much differs ───▶ copy the peer's records, page by page, as long as that pays
-       └─ little differs ─▶ descend: root, groups, slots, leaves ─▶ compare keys and digests ─▶ fetch single records
+       └─ little differs ─▶ descend: root, groups, slots, leaves, parts ─▶ compare keys and digests ─▶ fetch single records
 
 It runs on the fiber of a job, and yields a `Finding` after each question. That has the keys that still differ, and the caller
 decides what becomes of them: anti-entropy looks at them a second time, a new owner fetches them, and a refill loads them.
@@ -13,7 +13,7 @@ Invariants
 * Between owners, a copy takes only records that are older than any write under way. These need no second look. Nor does a
   large collection, of which a page tells no age, if this node lacks it or most of its neighbours.
 * A copy only brings records. If it is the peer that lacks many, the finding says so.
-* Hashes that differ are only a reason to look at the keys. Listing the keys corrects the leaves, so a wrong tree causes no loop.
+* Hashes that differ are only a reason to look at the keys. Listing the keys corrects a small leaf, and the scrub a large one.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from contextlib import closing
 from functools import partial
 from itertools import compress, filterfalse, islice, takewhile
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.collection_sync import FOR_PAGES
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages, slots_of_range
@@ -49,6 +50,7 @@ MUCH = 32  # differing hashes in an answer. To descend into them costs more than
 COPIED_FOR_ONE = 32  # records cost as much to copy as it costs to find one in the trees
 RECORD_BYTES = 512  # a larger record counts as several of these
 GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
+LARGE_SLOT_KEYS = 12_800  # with more, the keys of a leaf do not fit into a page, and its parts are compared first
 NEARLY_ALL = 0.9  # of a page. If an owner lacks less, to read its own range is cheaper than to look up the equal keys
 LOOKUPS_MAX = 1000  # of an owner, between two pauses: a whole page, as for a new owner
 JOINS_MAX = 100  # the same for keys that it has: some milliseconds
@@ -107,15 +109,40 @@ class RangeSync(NodeProtocol):
             if level == SLOTS:
                 yield from self._descend(LEAVES, differing, is_thorough)
             else:
-                ranges = ranges_of(differing, LEAF_SHIFT, self._are_near)
-                yield from self._as_far_as_readable(self.comparison.pages, ranges)
+                yield from self._compare_leaves(differing)
+
+    def _compare_leaves(self, leaves: list[int]) -> Iterator[Finding]:
+        """Lists the keys of the small leaves, and descends into the large ones."""
+        large = set()
+        if self._topology.allows(Format.PART_HASHES):
+            slots = {leaf >> LEAF_BITS for leaf in leaves}
+            large = {slot for slot in slots if self._store.records_in(slot) > LARGE_SLOT_KEYS}
+        small = ranges_of([leaf for leaf in leaves if leaf >> LEAF_BITS not in large], LEAF_SHIFT, self._are_near)
+        yield from self._as_far_as_readable(self.comparison.pages, small)
+        ranges = [Range(leaf << LEAF_SHIFT, leaf + 1 << LEAF_SHIFT) for leaf in leaves if leaf >> LEAF_BITS in large]
+        yield from self._as_far_as_readable(self._descend_into_leaf, ranges)
+
+    def _descend_into_leaf(self, leaf: Range) -> Iterator[Finding]:
+        """Compares the parts of a leaf if it still differs: a write may have been under way, or a repair may have come."""
+        slot, at = divmod(leaf.start >> LEAF_SHIFT, merkle_tree.LEAVES)
+        self._fold()
+        own, theirs = (hashes[at] for hashes in self._both_hashes(LEAVES, [slot]))
+        difference = None if own is None or theirs is None else own ^ theirs
+        yield Finding(leaf.start)
+        yield from self.comparison.parts(leaf, self._store.records_in(slot) >> LEAF_BITS, difference)
+
+    def _both_hashes(self, level: int, parents: list[int]) -> tuple[list[int | None], list[int | None]]:
+        """Returns the hashes of this node, and those of the peer."""
+        theirs = self.remote.hashes(level, parents)
+        own = self._responder.hashes_of(level, parents, self._peer)
+        if len(own) != len(theirs):
+            raise SyncFailed(Reason.UNREADABLE)
+        return own, theirs
 
     def _compare_hashes(self, level: int, parents: list[int]) -> tuple[list[int], list[int]]:
         """Returns the numbers of the hashes that differ, and the shared slots of which a node has no complete tree."""
-        theirs = self.remote.hashes(level, parents)
-        own, shared = self._responder.hashes_of(level, parents, self._peer), self._responder.shared_with(self._peer)
-        if len(own) != len(theirs):
-            raise SyncFailed(Reason.UNREADABLE)
+        own, theirs = self._both_hashes(level, parents)
+        shared = self._responder.shared_with(self._peer)
         if level <= GROUPS and not self._store.tree.all_ready(shared):
             raise SyncFailed(Reason.OVERLOADED, NOT_READY)
         count = CHILDREN.get(level, len(own))

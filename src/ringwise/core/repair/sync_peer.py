@@ -54,7 +54,7 @@ class SyncPeer(Remote):
         self.shared, self._tally = shared, tally
 
     def hashes(self, level: int, numbers: list[int]) -> list[int | None]:
-        """Returns the root, the hashes of all groups, those of the slots of some groups, or the leaves of some slots."""
+        """Returns the root, the hashes of all groups, of the slots of some groups, of the leaves of some slots, or of parts."""
         answer = self.ask(messages.GetHashes, HashesReply, level, numbers)
         self._tally.hash_bytes += self.asked_bytes
         reply = answer()

@@ -97,10 +97,11 @@ class Records:
         self._summaries = summaries = Summaries(
             DeathIndex(engine, worker), DeathIndex(engine, worker, PARKED), self.layers, clock_ms
         )
-        self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
+        self._listings = Listings(summaries, engine, worker, self.layers, self._walks, lambda: self._reads.flushes)
         due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
         self.due, self.read_remains = due.find, due.read_remains
         self.load, self.digests = self._reads.load, self._listings.digests
+        self.part_hashes, self.records_in = self._listings.part_hashes, self._listings.records_in
         self.fold, self.settle, self.counts = summaries.fold, summaries.settle, summaries.counts
         self.set_memory_buckets = self.memory.set_buckets
         self._expiries: Expiries | None = None

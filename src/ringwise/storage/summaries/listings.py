@@ -4,32 +4,34 @@
 
 A listing is exact, though it takes many turns: at its end, its rows are those of the summaries. Rows that were written meanwhile
 are looked up again. If a flush has ended meanwhile, the worker may have read an older record, and the listing begins again.
+
+The hashes of a leaf's parts need not be exact, and take no such turn: a walk computes them (walks/part_hashes.py).
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
 from ringwise.core.local import counts
-from ringwise.core.local.interface import UNREADABLE, DigestsCallback, NamesCallback
+from ringwise.core.local.interface import UNREADABLE, DigestsCallback, HashesCallback
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables
+from ringwise.storage.walks.part_hashes import PartHashes
+from ringwise.storage.walks.walk import Walks
 
 LISTINGS_MAX = 100  # that wait; each takes some milliseconds
 TRIES_MAX = 8  # flushes are seconds apart
-
-ListRows: TypeAlias = Callable[[Collection[bytes], int, int, int, bytes, NamesCallback], bool]
 
 
 class Entry(NamedTuple):
@@ -71,14 +73,14 @@ class Listings:
         engine: Engine,
         worker: Worker,
         layers: Callable[[], list[Tables]],
-        list_rows: ListRows,
+        walks: Walks,
         flushes: Callable[[], int],
     ) -> None:
         self._summaries = summaries
         self._engine = engine
         self._worker = worker
         self._layers = layers  # the tables of memory, newest first
-        self._list_rows = list_rows
+        self._walks = walks
         self._flushes = flushes
         self._waiting: deque[Listing] = deque()
         self.is_busy = False
@@ -90,6 +92,17 @@ class Listings:
             return False
         self.add(Listing(start, end, limit, wanted, partial(self._answer, start, not wanted, then)))
         return True
+
+    def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
+        """Implements `Store.part_hashes`."""
+        live = {prefix for prefix in self._summaries.live if not is_memory_row(prefix)}
+        page = PartHashes(start, end, part_bits)
+        return self._walks.rows(live, start, end, limit, b"", partial(page.answer, then), page=page)
+
+    def records_in(self, slot: int) -> int:
+        """Implements `Store.records_in`."""
+        buckets = map(self._summaries.buckets.__getitem__, self._summaries.tree.buckets)
+        return counts.unpack(sum(each.counts[slot] for each in buckets if slot in each.entries)).records
 
     def add(self, listing: Listing) -> None:
         self._waiting.append(listing)
@@ -105,7 +118,7 @@ class Listings:
         listing.tries += 1
         listing.live, listing.flushes = self._summaries.live, self._flushes()
         listed = partial(self._read_records, listing)
-        if listing.tries > TRIES_MAX or not self._list_rows(
+        if listing.tries > TRIES_MAX or not self._walks.rows(
             listing.live, listing.start, listing.end, listing.limit, listing.wanted, listed
         ):
             self._end(listing, None)
@@ -185,7 +198,7 @@ class Listings:
             return
         first, end = -(-start >> LEAF_SHIFT), upto >> LEAF_SHIFT
         # Otherwise nearly all leaves are empty, and the listing has another purpose.
-        if has_all and end - first <= 4 * max(1, len(entries)) + 64:
+        if has_all and 0 < end - first <= 4 * max(1, len(entries)) + 64:
             self._correct_leaves(range(first, end), entries)
         then([(entry.rkey, entry.digest) for entry in entries], upto)
 

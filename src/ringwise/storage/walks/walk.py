@@ -42,6 +42,7 @@ from ringwise.core.data.keys import (
 from ringwise.core.local.interface import NamesCallback
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
 
 Rows = list[tuple[int, bytes]]  # (position, row key), ascending
@@ -58,7 +59,7 @@ SLOTS_AT_ONCE = 512  # Most pages end long before their range does.
 JUMPS_MAX = 1000  # over rows of other buckets, in one page; each takes as long as ten rows
 
 _POSITION_MASK = (1 << POSITION_BITS) - 1
-_GROUP = slice(2 + BUCKET_BYTES)
+_GROUP_SHIFT = POSITION_BITS - INDEX_BITS  # a position in its slot without these bits is the number of its group
 _row_key_in = itemgetter(1)
 
 
@@ -113,6 +114,7 @@ class Walks:
         """List rows of these incarnations, with those that were `removed` since the last flush. False if too many walks wait.
 
         `wanted` has a byte for each slot, 1 or 0; empty: all are. `page` gets the records of the rows.
+        For `PartHashes`, the range has to lie in one slot, and no rows are listed.
         """
         if len(self._queue) + len(self._unindexed) >= WAITING_MAX:
             return False
@@ -133,7 +135,12 @@ class Walks:
         if not self._update_indexes(walk.start >> POSITION_BITS):
             self._unindexed.append(walk)
             return
-        rows, upto = self._in_memory(walk) if walk.page is None else self._records_in_memory(walk, walk.page)
+        if walk.page is None:
+            rows, upto = self._in_memory(walk)
+        elif isinstance(walk.page, PartHashes):
+            rows, upto = [], self._hash_memory(walk, walk.page)
+        else:
+            rows, upto = self._records_in_memory(walk, walk.page)
         if self.on_disk:
             self._queue.append((walk._replace(end=upto), rows))
             self._submit()
@@ -151,6 +158,19 @@ class Walks:
                 if (record := layer[position >> POSITION_BITS].get(rkey)) is not None:
                     page.in_memory[rkey] = record
         return rows, upto
+
+    def _hash_memory(self, walk: _Walk, page: PartHashes) -> int:
+        """Gives the page about `limit` records of its slot, unsorted. Returns the position up to which these are complete."""
+        records: Table = {}
+        upto = walk.end
+        for layer in self._layers():
+            table = layer[walk.start >> POSITION_BITS]
+            if len(table) > LARGE:
+                rkeys, upto = self._indexes[id(table)].unsorted(walk.start, upto, walk.limit)
+                table = dict(zip(rkeys, map(table.__getitem__, rkeys), strict=True))
+            records = table | records
+        page.add_memory(records, walk.live)
+        return upto
 
     def _in_memory(self, walk: _Walk) -> tuple[Rows, int]:
         layers, end = self._layers(), walk.end
@@ -285,17 +305,33 @@ class _Index:
         return rkeys
 
     def add(self, rkeys: list[bytes]) -> None:
-        groups, shift = self._groups, POSITION_BITS - INDEX_BITS
+        groups = self._groups
         for rkey in rkeys:
-            groups[position_of(0, key_of(rkey)) >> shift].append(rkey)
+            groups[position_of(0, key_of(rkey)) >> _GROUP_SHIFT].append(rkey)
 
     def rows(self, walk: _Walk, slot: int, end: int) -> tuple[Rows, int]:
         rows: Rows = []
-        for group in self._groups[(walk.start & _POSITION_MASK) >> POSITION_BITS - INDEX_BITS :]:
+        for group in self._groups_in(walk.start, end):
             rows += _select(group, walk, slot)
             if len(rows) >= walk.limit:
                 break
         return cut(rows, end, walk.limit)
+
+    def unsorted(self, start: int, end: int, limit: int) -> tuple[list[bytes], int]:
+        """Returns about `limit` row keys in whole groups, and the position up to which they have all rows of the range."""
+        rkeys: list[bytes] = []
+        size = 0
+        for number, group in enumerate(self._groups_in(start, end), start >> _GROUP_SHIFT):
+            if len(rkeys) >= limit or size >= 2 * PAGE_KEYS_BYTES:
+                return rkeys, number << _GROUP_SHIFT
+            rkeys += group
+            size += sum(map(len, group))
+        return rkeys, end
+
+    def _groups_in(self, start: int, end: int) -> list[list[bytes]]:
+        """Returns the groups that overlap a range within the slot."""
+        first, last = (start & _POSITION_MASK) >> _GROUP_SHIFT, (end - 1 & _POSITION_MASK) >> _GROUP_SHIFT
+        return self._groups[first : last + 1]
 
 
 def _select(rkeys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
@@ -391,9 +427,10 @@ def walk_engine(
         elif position >= upto or ((count >= room or read >= read_max) and position != position_in(found[-1])):
             if position < upto:
                 upto = position_in(found[-1]) + 1
-            keys.seek((int.from_bytes(group, "big") + 1).to_bytes(len(group), "big"))
+            keys.seek(_behind(group))
         else:
-            is_whole = upto >> POSITION_BITS > position >> POSITION_BITS  # then only the limits end the group early
+            is_whole = upto >> POSITION_BITS > position >> POSITION_BITS
+            stop = _behind(group) if is_whole else first_storage_key(group[2:], upto)
             key, value, step = keys.key, keys.value if page else bytes, keys.next
             while True:  # HOT
                 found.append(stored)
@@ -401,10 +438,11 @@ def walk_engine(
                 read += len(stored) + len(record)
                 count += 1
                 step()
-                if not (
-                    is_whole and count < room and read < read_max and (stored := key()) and stored[_GROUP] == group
-                ):
+                if not (count < room and read < read_max and (stored := key()) and stored < stop):
                     break
+    if isinstance(page, PartHashes):
+        page.add_stored(found, records)
+        return [], upto
     if page is not None and page.matches is not None:
         are_matching = list(map(page.matches, keys_in(found)))
         found, records = list(compress(found, are_matching)), list(compress(records, are_matching))
@@ -413,6 +451,11 @@ def walk_engine(
         page.add(map(_row_key_in, rows), records)
     rows.sort()
     return cut(rows[: bisect_left(rows, (upto, b""))], upto, limit)
+
+
+def _behind(group: bytes) -> bytes:
+    """Returns the first storage key behind the rows of one bucket in one slot."""
+    return (int.from_bytes(group, "big") + 1).to_bytes(len(group), "big")
 
 
 def occupied_ranges(keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int) -> list[tuple[bytes, bytes]]:

@@ -1,0 +1,70 @@
+"""Hashes the equal parts of a range within one slot, for the levels below the leaves of the Merkle tree (R5).
+
+A part's hash is the XOR of the terms of its rows, as that of a leaf is. So the parts of a leaf add up to the leaf. No record is
+decoded or checked: a damaged one gives another hash, and the listing of that part then reports it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection
+from functools import reduce
+from itertools import pairwise
+from operator import xor
+
+from xxhash import xxh3_64_intdigest
+
+from ringwise.core.data.keys import BUCKET_BYTES, HASH_BYTES, KEY_AT, POSITION_BITS, first_storage_key
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.local.interface import HashesCallback
+from ringwise.storage.walks.record_page import RecordPage
+
+BYTES_MAX = 4 * 1024 * 1024  # that one page reads from the disk
+
+_PREFIX, _KEY = slice(BUCKET_BYTES), slice(KEY_AT, None)  # of a row key
+_GROUP, _REST = slice(2 + BUCKET_BYTES), slice(2 + BUCKET_BYTES + HASH_BYTES, None)  # of a storage key
+
+
+class PartHashes(RecordPage):
+    """Collects the hashes of one page of a walk. Each part has 2 ** `part_bits` positions, and the first begins at `start`."""
+
+    def __init__(self, start: int, end: int, part_bits: int) -> None:
+        super().__init__(BYTES_MAX)
+        self._start, self._part_bits = start, part_bits
+        self._hashes = [0] * (end - start >> part_bits)
+
+    def add_memory(self, records: dict[bytes, bytes], live: Collection[bytes]) -> None:
+        """Takes records of the slot by row key, before those of the engine, which they hide. Some may lie outside the range."""
+        self.in_memory = records
+        hashes, hashed, part_bits = self._hashes, xxh3_64_intdigest, self._part_bits
+        start, count = self._start % (1 << POSITION_BITS), len(hashes)
+        for rkey, record in records.items():  # hot path: `position_of` and `term` are written out
+            part = (hashed(rkey[_KEY]) >> 64 - POSITION_BITS) - start >> part_bits
+            if 0 <= part < count and record and rkey[_PREFIX] in live:
+                hashes[part] ^= hashed(rkey + record[CHECKSUM])
+
+    def add_stored(self, stored: list[bytes], records: list[bytes]) -> None:
+        """Takes raw rows of the engine, in the order of their storage keys. A worker calls it."""
+        hashed, newer, first = xxh3_64_intdigest, self.in_memory, 0
+        while first < len(stored):
+            group = stored[first][_GROUP]
+            prefix = group[2:]
+            last = bisect_left(stored, (int.from_bytes(group) + 1).to_bytes(len(group)), first + 1)
+            keys = stored[first:last]
+            terms = [
+                0 if (rkey := prefix + key[_REST]) in newer else hashed(rkey + record[CHECKSUM])
+                for key, record in zip(keys, records[first:last], strict=True)
+            ]
+            self._add_terms(prefix, keys, terms)
+            first = last
+
+    def _add_terms(self, prefix: bytes, keys: list[bytes], terms: list[int]) -> None:
+        """Adds the terms of one bucket's rows to their parts."""
+        starts = [self._start + (part << self._part_bits) for part in range(1, len(self._hashes))]
+        bounds = [bisect_left(keys, first_storage_key(prefix, start)) for start in starts]
+        for part, (low, high) in enumerate(pairwise([0, *bounds, len(keys)])):
+            self._hashes[part] = reduce(xor, terms[low:high], self._hashes[part])
+
+    def answer(self, then: HashesCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
+        """Gives `then` the hashes of the parts that the walk has completed."""
+        then([] if rows is None else self._hashes[: upto - self._start >> self._part_bits])
