@@ -1,13 +1,13 @@
 """The processor time of all nodes while one of three gets its data back, beside the last release (R5, T4).
 
-    python -m checks.sync_cost [--cases strings,missed] [--keys 200000] [--clients]
+    python -m checks.sync_cost [--cases strings,missed] [--keys 200000] [--clients] [--engine btree] [--memtable-mb 512]
 
 The third node is either replaced by an empty one, or returns after it has missed writes for which there are no hints. The nodes
-have more data than memory. The time counts from the node's first answer until it has its data and all nodes are quiet.
-That includes the wait for its first round of anti-entropy, and the collection of tombstones meanwhile.
+have more data than memory, unless the memtable is raised. The time counts from the node's first answer until it has its data and
+all nodes are quiet. That includes the wait for its first round of anti-entropy, and the collection of tombstones meanwhile.
 Afterwards, repairs have to end without a difference.
 
-With `--clients`, one client reads and writes meanwhile, and its requests count, too.
+With `--clients`, one client reads and writes in one slot meanwhile, and its requests count, too.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from harness.trials import Parser, Trial
 
 from checks import releases
 
-OPTIONS = "--memtable-mb=16", "--cache-mb=32", "--hints-max=1"
+OPTIONS = "--cache-mb=32", "--hints-max=1"
+BUCKET = "1"
 VALUE_BYTES = 300
 LOOK_S = 1.0  # a look costs the nodes about a millisecond
 SYNC_S_MAX = 900.0
@@ -45,6 +46,12 @@ def strings(keys: int, *, first: int = 0, every: int = 1, options: Sequence[byte
     return (
         command(b"SET", key_of(first + at), random.randbytes(VALUE_BYTES), *options) for at in range(0, keys, every)
     )
+
+
+def tagged(keys: int, count: int = 0) -> Iterator[bytes]:
+    """Writes all keys of one slot, or `count` of them."""
+    numbers = random.Random(1).sample(range(keys), count) if count else range(keys)
+    return (command(b"SET", b"{tag}" + key_of(at), random.randbytes(VALUE_BYTES)) for at in numbers)
 
 
 def hashes(size: int, fields: int) -> Iterator[bytes]:
@@ -72,6 +79,8 @@ CASES = {
     "added": Case("has missed as many keys as it has", strings, lambda keys: strings(keys, first=keys)),
     "overwritten": Case("has old values of all keys", strings, strings),
     "part": Case("has old values of a tenth", strings, partial(strings, every=10)),
+    "tagged": Case("has 200 old values; all keys have one hash tag", tagged, partial(tagged, count=200)),
+    "tagged-few": Case("has 10 old values; all keys have one hash tag", tagged, partial(tagged, count=10)),
     "deleted": Case("has missed the deletion of all keys", strings, deletions),
     "expired": Case("has missed keys that have expired", None, partial(strings, options=(b"EX", b"1"))),
 }
@@ -92,16 +101,20 @@ class Cost(NamedTuple):
         ]
 
 
-def measure(trial: Trial, behind: Sequence[str], case: Case, keys: int, clients: bool) -> Cost:
-    first, _, third = nodes = servers.serve(trial, trial.directory, *OPTIONS, behind=behind)
+def measure(
+    trial: Trial, behind: Sequence[str], case: Case, keys: int, clients: bool, engine: str, memtable_mb: int
+) -> Cost:
+    options = *OPTIONS, f"--memtable-mb={memtable_mb}"
+    first, _, third = nodes = servers.serve(trial, trial.directory, *options, behind=behind)
     ports = [node.port for node in nodes]
+    call(first.port, "RW.BUCKET", "SET", BUCKET, "ENGINE", engine)
     if case.before:
-        send_all(first.port, "0", case.before(keys))
+        send_all(first.port, BUCKET, case.before(keys))
     _wait(lambda: _repair(third.port) == 0, "the copies are equal")
     third.stop()
     missed = list(case.missed(keys)) if case.missed else []
     if missed:
-        send_all(first.port, "0", missed)
+        send_all(first.port, BUCKET, missed)
     else:
         shutil.rmtree(third.data)
         _wait(lambda: not isinstance(servers.ask(first.port, "RW.REPLACE", "n3"), Exception), "n3 is given up")
@@ -155,8 +168,9 @@ def _ask_until(is_over: Event, port: int) -> list[float]:
     """Writes and reads a key in turns, and returns the milliseconds of each request."""
     latencies_ms: list[float] = []
     with socket.create_connection(("127.0.0.1", port), 30) as connection:
+        servers.exchange(connection, b"SELECT", BUCKET.encode())
         while not is_over.wait(REQUEST_PAUSE_S):
-            key, began_s = b"client:%d" % (len(latencies_ms) // 2 % 100), time.monotonic()
+            key, began_s = b"{tag}client:%d" % (len(latencies_ms) // 2 % 100), time.monotonic()
             words = (b"GET", key) if len(latencies_ms) % 2 else (b"SET", key, b"value")
             if isinstance(reply := servers.exchange(connection, *words), Exception):
                 raise servers.BenchmarkError(f"a client got an error: {reply}")
@@ -164,13 +178,13 @@ def _ask_until(is_over: Event, port: int) -> list[float]:
     return latencies_ms
 
 
-def compare(trial: Trial, cases: list[str], versions: list[str], keys: int, clients: bool) -> None:
+def compare(trial: Trial, cases: list[str], versions: list[str], keys: int, **options: Any) -> None:
     release = releases.check_out(releases.RELEASES[-1], trial.directory / "release") if "release" in versions else ()
     rows = []
     for name in cases:
         for version in versions:
             with trial.part(f"{name}-{version}") as part:
-                cost = measure(part, release if version == "release" else (), CASES[name], keys, clients)
+                cost = measure(part, release if version == "release" else (), CASES[name], keys, **options)
             trial.figures[f"{name}-{version}"] = sum(cost.processor_s)
             rows.append([CASES[name].title, version, *cost.cells()])
             print(*rows[-1], sep=" | ", file=sys.stderr)
@@ -184,4 +198,6 @@ if __name__ == "__main__":
     parser.add_some_of("--versions", ("release", "now"))
     parser.add_argument("--keys", type=int, default=200_000)
     parser.add_argument("--clients", action="store_true", help="measure the latency of a client meanwhile")
+    parser.add_argument("--engine", choices=("lsm", "btree"), default="lsm")
+    parser.add_argument("--memtable-mb", type=int, default=16)
     parser.run(compare)
