@@ -98,3 +98,21 @@ def test_a_set_that_a_proposed_step_has_read_is_not_written_again(holder, other)
         if f"{holder}< first" in [reply for line in lines for reply in scene.command(*line)]:
             found += scene.command("a>", "RW.AT all GET k")
     assert found and "a< first" not in found
+
+
+@pytest.mark.found_a_bug  # seed 912241 of --mixed
+@pytest.mark.parametrize("slow", ["a", "b", "ab", "bc"])
+@pytest.mark.parametrize("hidden_at", ["d", "cd"])
+def test_a_set_that_an_update_has_replaced_succeeds_although_disks_are_slow(hidden_at, slow, monkeypatch):
+    """Two SETs overlap, and a DEL replaces both. Two of the four owners have got the first one first, but are slow to say so."""
+    monkeypatch.setattr(Scene, "first_buckets", (BucketRules(n=4),))
+    monkeypatch.setattr(Scene, "owner_count", 4)
+    scene = Scene(4, FAST)
+    lines = [("disk", name, "slow") for name in slow]
+    lines += [("hold", f"a>{hidden_at}"), ("a>", "SET k first"), ("tick", 10), ("hold", "d>a"), ("d>", "SET k second")]
+    lines += [("deliver", "d>a"), ("a>", "DEL k"), ("deliver",), ("tick", 100)]
+    for name in slow:
+        lines += [("disk", name, "ok"), ("tick", 10)]
+    told = [reply for line in (*lines, ("tick", 100)) for reply in scene.command(*line)]
+    assert sorted(told) == ["a< 1", "a< OK", "d< OK"]
+    assert scene.command("a>", "RW.AT all GET k") == ["a< nil"]

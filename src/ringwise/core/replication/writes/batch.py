@@ -27,7 +27,7 @@ from ringwise.core.data.record import CHECKSUM, FORM_AT, ROWS, UNKNOWN, Dot, hea
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.counter import is_value
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.peers.batch import LATER, OPEN, BatchRequest, QuorumBatch
+from ringwise.core.peers.batch import AWAITS_LOG, LATER, OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
 from ringwise.core.replication.batch_groups import GROUP_SHIFT, INTERNAL
@@ -122,6 +122,16 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     def prefix(self) -> bytes:
         """The incarnation of the bucket (T5); b"" while the batch is empty."""
         return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
+
+    def may_follow_greater_stamp(self, position: int) -> bool:
+        """Returns whether a majority may have had a greater stamp before this SET began (V5). Ask before an objection counts.
+
+        This node had none, so it need not wait for its log to say so.
+        """
+        replicas, without = self.sets[position], self.tally.answered(position)
+        if self.state is AWAITS_LOG:
+            without.add(self.place)
+        return 2 * replicas.votes(without, False) < len(replicas.owners)
 
     def close(self) -> None:
         """Turns the rows into columns. No row comes after that."""

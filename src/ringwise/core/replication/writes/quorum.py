@@ -326,7 +326,7 @@ class WriteQuorum(NodeProtocol):
         rkey, replicas = batch.rkeys[position], batch.sets[position]
         if batch.need > 2 and objectors < len(replicas.writers) - 1:
             if at in reply.contested or self._holder_of(rkey):
-                batch.contested += ((position, 2 * batch.tally.acknowledged(position) < len(replicas.owners)),)
+                batch.contested += ((position, batch.may_follow_greater_stamp(position)),)
         elif not batch.below_majority:
             # The holder is this node or an owner that objects, so it can tell.
             is_told = (at, b"") in zip(reply.contested, reply.holders, strict=False)
@@ -336,8 +336,11 @@ class WriteQuorum(NodeProtocol):
                 batch.contested += ((position, False),)
 
     def _contested(self, batch: WriteBatch) -> set[int]:
-        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here. For
-        an owner that seems to be down, they wait only if it holds the key, or an update has replaced them elsewhere."""
+        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here.
+
+        With W above two, a replaced SET waits until the answers show that no majority had the greater stamp first. For an owner
+        that seems to be down, a SET waits only if that owner holds the key, or an update has replaced the SET elsewhere.
+        """
         found, objectors = set(), {self._me, *(request.peer for request, _, _ in batch.objections)}
         for request, reply, _ in batch.objections if batch.blind else ():
             for at, _ in reply.higher:
@@ -351,7 +354,8 @@ class WriteQuorum(NodeProtocol):
                     holders.add(own)
                 is_doubtful = holders if batch.is_healthy else holders - objectors - batch.tally.answered(i)
                 local = self._store.find(batch.slots[i], batch.rkeys[i]) if is_doubtful else None
-                if local and not versions.is_replaced(batch.records[i], local):
+                needs_answers = batch.need > 2 and batch.is_healthy and batch.may_follow_greater_stamp(i)
+                if local and (needs_answers or not versions.is_replaced(batch.records[i], local)):
                     found.add(i)
         return found
 
