@@ -16,6 +16,8 @@ At `linearizable`, all operations on the key take effect one after another (core
 `one`, `quorum`, `local_one` and `local_quorum` are sloppy: if an owner cannot be reached, a fallback node counts
 (core/handoff/fallbacks.py). All others count owners only.
 
+A step that needs a majority *raises* a sloppy level. It then runs as at `strong`, but keeps its write barrier (R11).
+
 If R + W > N, every read meets every acknowledged write. If W + W > N, a later `SET` wins over an earlier one (V5).
 """
 
@@ -60,11 +62,13 @@ class Level(msgspec.Struct, frozen=True):
     read_scope: int = EVERYWHERE
     write_scope: int = EVERYWHERE
     synced: bool = False  # that of the reads and steps on linearizable keys: owners answer with what is on their disks
+    is_raised: bool = False  # its client has asked for a sloppy level, whose writes may end on fallback nodes (R11)
     code: int = 0  # a small number for each level, by which the hot path groups operations
 
     def __post_init__(self) -> None:
         r, w = _count_code(self.r, self.read_scope), _count_code(self.w, self.write_scope)
-        code = self.synced << 18 | (self.sloppy or self.linearizable) << 17 | r << 9 | w << 1 | self.repair
+        is_special = self.sloppy or self.linearizable or self.is_raised  # `repair` and `synced` tell these apart
+        code = self.synced << 18 | is_special << 17 | r << 9 | w << 1 | self.repair
         msgspec.structs.force_setattr(self, "code", code)
 
     @classmethod
@@ -143,8 +147,10 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
 
     if any(each.linearizable for each in levels):
         return LINEARIZABLE
+    may_be_raised = all(each.sloppy or each.is_raised for each in levels)
     for level in filter(reads_enough, filter(writes_enough, levels)):
-        if all(level.repair >= each.repair and level.sloppy <= each.sloppy for each in levels):
+        is_as_strict = all(level.repair >= each.repair and level.sloppy <= each.sloppy for each in levels)
+        if is_as_strict and level.is_raised <= may_be_raised:
             return level
     numbers = [b"%d" % count for count in range(needed(MAJORITY, n) + 1, n)]
     names = b"local_strong", b"strong", b"each_quorum", *numbers, b"all"
@@ -152,7 +158,18 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
     return Level.of(reads, next(name for name in names if writes_enough(Level.of(name, name))))
 
 
-level_named = lru_cache(maxsize=256)(Level.parse)  # for the names in messages, which come with each operation
+@lru_cache(maxsize=256)
+def with_majority(level: Level, n: int, spans_datacenters: bool) -> Level:
+    """Returns the level of a step that needs a majority of all owners, for a client that asks for this one."""
+    both = covering((level, STRONG), n, spans_datacenters)
+    return RAISED_QUORUM if both is STRONG and (level.sloppy or level.is_raised) else both
+
+
+@lru_cache(maxsize=256)
+def level_named(name: bytes) -> Level:
+    """Returns the level that a peer has named in a message. Raises UnknownLevel."""
+    return _RAISED.get(name) or Level.parse(name)
+
 
 ONE = Level(r=1, w=1, repair=False, name="one", sloppy=True)
 QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="quorum", sloppy=True)
@@ -168,6 +185,12 @@ LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG = (
     for level in (ONE, QUORUM, STRONG)
 )
 EACH_QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="each_quorum", read_scope=EACH, write_scope=EACH)
+# No other level has such a name, because `parse` shortens it. So a node of 0.8.0 runs these as `strong` and `local_strong` (T6).
+RAISED_QUORUM, RAISED_LOCAL_QUORUM = (
+    Level(MAJORITY, MAJORITY, True, f"r={name},w={name}", read_scope=scope, write_scope=scope, is_raised=True)
+    for name, scope in ((STRONG.name, EVERYWHERE), (LOCAL_STRONG.name, LOCAL))
+)
+_RAISED = {level.name.encode(): level for level in (RAISED_QUORUM, RAISED_LOCAL_QUORUM)}
 
 LEVELS = {
     level.name.encode(): level

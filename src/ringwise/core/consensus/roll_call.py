@@ -7,6 +7,8 @@ ended, an old stamp does both. But a write may have ended out of its sight: in a
                           ◀─ Present ── when this node has acknowledged the earlier ones
 
 and the update gets the stamp t. The call travels beside the reservation, and all steps of a turn share it.
+
+A client at `strong` gets no call, because reads could miss the SET of a silent owner until the holder has written it again.
 """
 
 from __future__ import annotations
@@ -68,7 +70,8 @@ class RollCalls(NodeProtocol):
     def join(self, slot: int, level: Level, bucket: Bucket) -> Roll | None:
         """The call of this turn, if a step needs it. In a grouped bucket, a SET is a step itself."""
         topology = self._topology
-        if bucket.grouped or not (level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy):
+        is_needed = level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy or level.is_raised
+        if bucket.grouped or not is_needed:
             return None
         if self.open is None:
             self.open = Roll(topology.epoch, self._now.now_ms)

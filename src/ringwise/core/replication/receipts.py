@@ -19,7 +19,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
-from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
+from ringwise.core.consistency import EACH, LOCAL, MAJORITY, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -143,7 +143,7 @@ class Receipts(NodeProtocol):
             return level
         if not replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
             return None
-        return LOCAL_STRONG if level.read_scope == LOCAL else STRONG
+        return RAISED_LOCAL_QUORUM if level.read_scope == LOCAL else RAISED_QUORUM
 
 
 @dataclass(eq=False, slots=True)

@@ -1,5 +1,5 @@
 """A key that several owners use all the time stays with the first one (B5). The others send it their commands, which then share
-its rounds. Those of one turn are a bundle, with one receipt (R19). A bundle runs at `strong`, and only steps of one level
+its rounds. Those of one turn are a bundle, with one receipt (R19). A bundle needs a majority, and only steps of one level
 share a round. So the first owner bundles its own commands, too.
 
 Invariants
@@ -15,7 +15,7 @@ from functools import partial
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.key_queue import KeyQueue, Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
-from ringwise.core.consistency import QUORUM, STRONG
+from ringwise.core.consistency import QUORUM, RAISED_QUORUM, STRONG, Level
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.bundle import Bundle, decode_replies
@@ -61,14 +61,15 @@ class Bundling(NodeProtocol):
     def takes(self, name: bytes, row_key: bytes, waiting: Waiting, bucket: Bucket) -> bool:
         """Of a step on one of the `names`. HOT"""
         step = waiting.step
-        if not (step.is_brief and step.name == COMMANDS and waiting.level in (QUORUM, STRONG)):
+        if not (step.is_brief and step.name == COMMANDS and waiting.level in (RAISED_QUORUM, QUORUM, STRONG)):
             return False
         if waiting.sink.is_forwarded() or waiting.sink.may_hold_on():
             return False
         if bucket.has_events or sum(map(len, step.parts())) > BUNDLED_BYTES_MAX:
             return False
-        if (sent := self._unsent.get(row_key)) is None or len(sent.steps) == BUNDLED_MAX:
-            sent = self._unsent[row_key] = _Sent(self, name, bucket, [])
+        level = RAISED_QUORUM if waiting.level.sloppy else waiting.level
+        if (sent := self._unsent.get(row_key)) is None or len(sent.steps) == BUNDLED_MAX or sent.level != level:
+            sent = self._unsent[row_key] = _Sent(self, name, bucket, level, [])
             self._keys.acceptor.after_log(partial(self._send, row_key, sent))
         sent.steps.append(waiting)
         return True
@@ -82,8 +83,8 @@ class Bundling(NodeProtocol):
         key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
         has_write = any(row_key in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
         if not self._is_for_another(sent.bucket.slot_of(key)):
-            self._run_here(key, bundle, STRONG, sent, 0, sent.bucket)
-        elif has_write or not self._forwarding.send_with_receipt(key, bundle, STRONG, sent, sent.bucket):
+            self._run_here(key, bundle, sent.level, sent, 0, sent.bucket)
+        elif has_write or not self._forwarding.send_with_receipt(key, bundle, sent.level, sent, sent.bucket):
             self.take_back(sent, 0)
 
     def take_back(self, sent: _Sent, first: int) -> None:
@@ -99,6 +100,7 @@ class _Sent(Sink):
     _bundling: Bundling
     name: bytes
     bucket: Bucket
+    level: Level
     steps: list[Waiting]
 
     def is_abandoned(self, index: int) -> bool:

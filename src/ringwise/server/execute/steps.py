@@ -13,7 +13,7 @@ from __future__ import annotations
 from functools import partial
 from itertools import chain
 
-from ringwise.core.consistency import QUORUM, STRONG, Level, covering
+from ringwise.core.consistency import QUORUM, RAISED_QUORUM, STRONG, Level, with_majority
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
 from ringwise.core.operations.group import NoStep
 from ringwise.server.errors import is_refusal
@@ -64,9 +64,9 @@ def level_to_write(node: Node, key: bytes, level: Level) -> Level:
     if node.bucket.rules.conditions == "ordered" or level.linearizable:
         return level
     if level is QUORUM:
-        return STRONG
+        return RAISED_QUORUM
     topology = node.topology
-    raised = covering((level, STRONG), len(topology.owners[node.bucket.slot_of(key)]), topology.spans_datacenters)
+    raised = with_majority(level, len(topology.owners[node.bucket.slot_of(key)]), topology.spans_datacenters)
     return level if raised.code == level.code else raised
 
 

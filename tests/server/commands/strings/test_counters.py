@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from tests.server.fake import Connection, FakeNode
 
+from ringwise.core.consistency import RAISED_QUORUM
+
 
 def test_an_increment_with_a_number_is_counted_once() -> None:
     connection = Connection(FakeNode())
@@ -56,4 +58,4 @@ def test_quorum_counts_owners_only() -> None:
     """A stand-in may not have what the session did before."""
     node = FakeNode()
     Connection(node).run("RW.INCR", "n", "1", "SESSION", "s", "SEQ", "1")
-    assert node.log[-1] == ("commands", b"n", "strong")
+    assert node.log[-1] == ("commands", b"n", RAISED_QUORUM.name) and not RAISED_QUORUM.sloppy

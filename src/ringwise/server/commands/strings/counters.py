@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG, Level
+from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, QUORUM, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
 from ringwise.core.data.record import COUNTER_MAX
 from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations import counters
@@ -62,7 +62,7 @@ def _sequence(_view: View, text: bytes) -> int:
 
 
 def _overlapping(view: View, key: Key, level: Level) -> Level:
-    level = STRONG if level is QUORUM else LOCAL_STRONG if level is LOCAL_QUORUM else level
+    level = RAISED_QUORUM if level is QUORUM else RAISED_LOCAL_QUORUM if level is LOCAL_QUORUM else level
     topology = view.node.topology
     number = topology.owner_set[view.bucket.slot_of(key)]
     reads, writes = topology.in_scope(number, level.read_scope), topology.in_scope(number, level.write_scope)
