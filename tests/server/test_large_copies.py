@@ -9,6 +9,8 @@ import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.data.collections import building, collection_sync, tree
@@ -25,6 +27,7 @@ from ringwise.core.transactions.holders import Holders
 from ringwise.core.transactions.part import Part
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transfer import copying
+from ringwise.core.transfer.tree_transfer import Transfer
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.keys import copy as copy_commands
 from ringwise.server.execute import large_copies, long_replies, renaming, shapes
@@ -97,11 +100,11 @@ class Copies(Grouped):
         """The copy stops behind its first part. Returns a function that lets it end, and returns its reply."""
         held, begun, build = [], set(), copying._Copy._build_part
 
-        def build_first(copy):
+        def build_first(copy, parts):
             if copy in begun:
                 wait(held.append)
             begun.add(copy)
-            return build(copy)
+            return build(copy, parts)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(copying._Copy, "_build_part", build_first)
@@ -326,6 +329,107 @@ def test_the_changes_of_a_busy_source_follow_to_the_target(name, level, is_one_s
     assert finish() == "OK" and cluster.ask(read.replace("$", "b")) == expected
     assert (cluster.ask("EXISTS a"), cluster.ask("EXPIRETIME b")) == (0, 4000000000)
     cluster.check("b")
+
+
+CHANGES = {  # {n} is the number of a member, and {next} a new number
+    "set": ["SADD $ m{n}", "SADD $ n{next}", "SREM $ m{n}"],
+    "hash": ["HSET $ m{n} {next}", "HINCRBY $ m{n} 2", "HDEL $ m{n}", "HEXPIREAT $ 4000000{next} FIELDS 1 m{n}"],
+    "zset": ["ZADD $ {next} m{n}", "ZINCRBY $ 1.5 m{n}", "ZREM $ m{n}", "ZPOPMIN $", "ZADD $ -0 n{next}"],
+    "list": ["LPUSH $ n{next}", "RPOP $", "LSET $ 5 n{next}", "LINSERT $ AFTER m{n} n{next}", "LREM $ 1 m{n}"],
+    "stream": ["XADD $ {next}-1 f v", "XDEL $ 1-{n}", "XREADGROUP GROUP g d COUNT 3 STREAMS $ >", "XACK $ g 1-{n}"],
+}
+EARLIER_TARGETS = ["PING", "COPY $a $b", "COPY $a $b;DEL $b", "SET $b 1", "SADD $b m1 old", "HINCRBY $b m1 5"]
+
+
+def counted(monkeypatch, owner, name):
+    """Returns a list that gets the arguments of each call of a function."""
+    calls, function = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *given: calls.append(given) or function(*given))
+    return calls
+
+
+@pytest.mark.parametrize("seed", [*range(10), *(pytest.param(each, marks=pytest.mark.long) for each in range(10, 150))])
+def test_a_collection_that_is_renamed_to_and_fro_among_writes_equals_one_that_stays(seed, monkeypatch):
+    rng, name, numbers = random.Random(seed), [*TYPES][seed % 5], iter(range(100, 1000))
+    cluster, (make, read, _) = Copies(rng.choice(KINDS), rng.choice((3, 5))), TYPES[name]
+    level = rng.choice(("quorum", "linearizable"))
+    read += f";HEXPIRETIME $ FIELDS 20 {words('m{n}', range(20))};EXEC" * (name == "hash")
+    read = "MULTI;" * (name == "hash") + read
+
+    def change_both(key, count):
+        for _ in range(count):
+            line = rng.choice(CHANGES[name]).format(n=rng.randrange(20), next=next(numbers))
+            replies = [cluster.ask(line.replace("$", each)) for each in (key, "$stays")]
+            if line.startswith("XREADGROUP"):  # its reply names the key
+                replies = [reply and reply[0][1] for reply in replies]
+            assert replies[0] == replies[1], line
+
+    cluster.ask(f"RW.AT {level} {make};{make.replace('$a', '$stays')}")
+    change_both("$a", 5)
+    cluster.ask(rng.choice(EARLIER_TARGETS))
+    builds = counted(monkeypatch, copying, "build")
+    for source, target in ("$a", "$b"), ("$b", "$a"):
+        finish = cluster.begin_copy(f"RENAME {source} {target}", rng.choice(cluster.nodes))
+        change_both(source, rng.choice((1, 4, 20)))
+        cluster.ask(rng.choice(("PING", f"DEL {target}", f"SET {target} 1", f"PEXPIRE {target} 1")))
+        assert finish() == "OK" and cluster.ask(f"EXISTS {source}") == 0
+        cluster.check(target)
+        dots = [each.dot for each in cluster.states(target)[0].versions()]
+        assert len(set(dots)) == len(dots) and all(map(cluster.states(target)[0].progress.has_seen, dots))
+        change_both(target, 4)
+        assert cluster.ask(read.replace("$", target)) == cluster.ask(read.replace("$", "$stays"))
+    assert len(builds) == 2
+    cluster.until(lambda: not any(node.copying.local._copies for node in cluster.nodes))
+
+
+@pytest.mark.parametrize("reason", ["an owner lacks the copy", "a node of 0.8.0", "a new source", "another type"])
+def test_a_copy_that_cannot_be_amended_is_built_anew(reason, monkeypatch):
+    cluster, builds = Copies("tagged", 3), counted(monkeypatch, copying, "build")
+    cluster.ask(BOARD)
+    finish = cluster.begin_copy("RENAME $a $b", cluster.nodes[2])
+    cluster.wait(50)
+    if reason == "an owner lacks the copy":
+        cluster.nodes[0].copying.local._copies.clear()
+    elif reason == "a node of 0.8.0":
+        monkeypatch.setattr(Topology, "allows", lambda _topology, feature: feature < Format.AMENDED_COPIES)
+    elif reason == "a new source":
+        cluster.ask(f"DEL $a;ZADD $a {words('{score} n{n}')}")
+    else:
+        cluster.ask(f"DEL $a;SADD $a {words('m{n}')}")
+    line = "SADD $ new" if reason == "another type" else "ZADD $ 1 new"
+    assert cluster.ask(line.replace("$", "$a")) == 1
+    assert finish() == "OK" and len(builds) == 2
+    assert cluster.ask(line.replace("$", "$b")) == 0
+    cluster.check("$b")
+
+
+def test_the_parts_of_a_node_of_the_release_before_are_taken(monkeypatch):
+    """They do not say where their leaves end."""
+    monkeypatch.setattr(building.Part, "of", lambda tree, leaves: building.Part(tree, *building.columns_in(leaves)))
+    cluster = Copies("plain", 3)
+    expected = cluster.ask(f"{BOARD};ZRANGE a 0 -1")
+    assert cluster.ask("RENAME a b;ZRANGE b 0 -1") == expected
+    cluster.check("b")
+
+
+def test_a_node_without_the_source_makes_one_mirror_although_that_changes(monkeypatch):
+    cluster = Copies("plain")
+    cluster.ask(f"RW.AT all {BOARD}")
+    finish = cluster.begin_copy(
+        "RENAME a b", next(each for each in cluster.nodes if each not in cluster.owners_of("a"))
+    )
+    mirrors = counted(monkeypatch, Transfer, "join_mirror")
+    cluster.ask("ZINCRBY a 7 m0")
+    assert finish() == "OK" and cluster.ask("ZSCORE b m0") == "7" and not mirrors
+
+
+def test_an_amendment_drops_the_last_expiry_of_a_hash():
+    cluster = Copies("tagged", 3)
+    cluster.ask(f"HSET $a {words('m{n} 1')};HPEXPIRE $a 900 FIELDS 1 m1")
+    finish = cluster.begin_copy("RENAME $a $b")
+    assert cluster.ask("HPERSIST $a FIELDS 1 m1") == [1] and finish() == "OK"
+    cluster.wait(1_000)
+    assert cluster.ask("HLEN $b") == COUNT and cluster.states("$b")[0].totals.last_expiry_ms == 0
 
 
 @pytest.mark.parametrize("last_step", ["leave", "move_out"])

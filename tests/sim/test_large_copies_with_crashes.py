@@ -50,8 +50,10 @@ def small_parts(monkeypatch):
         yield
 
 
+@pytest.mark.parametrize("is_busy", [True, False], ids=["busy", "quiet"])
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(each, marks=pytest.mark.long) for each in range(6, 120))])
-def test_a_rename_is_whole_or_absent(seed):
+def test_a_rename_is_whole_or_absent(seed, is_busy):
+    """If the source is busy, its first member becomes the last one during the copy, which is then amended."""
     rng, kind = random.Random(seed), ("tagged", "plain", "linearizable")[seed % 3]
     scenario = Scenario(
         nodes=rng.choice((3, 4)),
@@ -85,11 +87,20 @@ def test_a_rename_is_whole_or_absent(seed):
     ask(f"RW.AT {'linearizable' if kind == 'linearizable' else 'quorum'} ZADD {target} 1 old")
     scheduler.run(scheduler.now_ms + 50)
     renaming = Caller(rng.choice(machines), f"RENAME {source} {target}")
+    members = MEMBERS
+    if is_busy:
+        assert scheduler.run_until(lambda: any(each.node.copying.local._copies for each in machines), 5_000, 0.5)
+        writer = Caller(rng.choice(machines), f"ZADD {source} XX CH 99 m0")
+        assert scheduler.run_until(lambda: writer.replies, 5_000, 0.5)
+        members = {0: MEMBERS, 1: [*MEMBERS[1:], "m0"]}[writer.replies[0]]
     if rng.random() < 0.8:  # the last steps are short
-        assert scheduler.run_until(lambda: any(each.node.bucket.staged for each in machines), 5_000, 0.5)
+        staged = [each.node.bucket.staged for each in machines]
+        assert scheduler.run_until(lambda: any(staged) or renaming.replies, 5_000, 0.5)
     first = rng.choice(machines)
     first.countdown = Countdown(
-        "send", rng.randint(1, 12 if kind == "tagged" else 24), partial(cut_power, rng.choice(([first], machines)))
+        "send",
+        rng.randint(1, (12 if kind == "tagged" else 24) * (1 + is_busy)),
+        partial(cut_power, rng.choice(([first], machines))),
     )
     assert scheduler.run_until(lambda: renaming.replies and not first.up, 60_000)
     for machine in machines:
@@ -97,9 +108,9 @@ def test_a_rename_is_whole_or_absent(seed):
     reads = [f"ZRANGE {key} 0 -1" for key in (source, target)]
     found = ask(f"RW.AT strong EVAL_RO {quote(BOTH)} 2 {source} {target}")
     last = [ask(f"RW.AT all {each}") for each in reads]
-    allowed = [[[], MEMBERS]]
+    allowed = [[[], members]]
     if renaming.replies != ["OK"]:
-        allowed.append([MEMBERS, ["old"]])
+        allowed.append([members, ["old"]])
     assert last in allowed and found == last and not simulation.violations
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 from tests.core.taps import Tapped, dropped
+from xxhash import xxh3_64_digest
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, LOCAL_STRONG, QUORUM
@@ -16,7 +17,10 @@ from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS
 
 COUNT = 12
 TIMEOUT_MS = 100
-MEMBERS = building.Content(MEMBER, lambda _actor, _stamp: [(MEMBER, b"%d" % at) for at in range(COUNT)], False)
+NAMES = [b"%d" % at for at in range(COUNT)]
+MEMBERS = building.Content(
+    MEMBER, lambda _actor: [[(xxh3_64_digest(name) + name, MEMBER, name)] for name in NAMES], False
+)
 
 
 @pytest.fixture(autouse=True)

@@ -3,35 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
+
+from xxhash import xxh3_64_digest
 
 from ringwise.core.consistency import Level
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import indexed_collection
-from ringwise.core.data.collections.building import Content, NewVersion, placed
+from ringwise.core.data.collections.building import Batch, Content, NewVersion, in_portions, placed
 from ringwise.core.data.collections.head import gets_head, is_inline
 from ringwise.core.data.collections.indexed_collection import as_indexed
-from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.collections.pages import ENTRY_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import MARK_DOT
-from ringwise.core.data.types import stream_rows
-from ringwise.core.data.types.combinations import Combination, any_set_in
-from ringwise.core.data.types.or_list import EDITED, elements
-from ringwise.core.data.types.or_map import (
-    HASH,
-    LIST,
-    SORTED,
-    STREAM,
-    entry_of,
-    score_bytes,
-)
+from ringwise.core.data.types.combinations import Combination
+from ringwise.core.data.types.or_map import entry_of, score_bytes
 from ringwise.core.data.types.or_set import MARK, MEMBER, deleted_below, mark_value
-from ringwise.core.data.types.or_stream import Stream, stream_in
 from ringwise.core.errors import Busy, Interrupted
 from ringwise.core.fibers import Work
+from ringwise.core.operations.copy_sources import source_in
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.streams import copied_group
 from ringwise.core.operations.strings import delete
 from ringwise.core.slices import pause
 
@@ -50,38 +40,20 @@ class Unstaged(Interrupted):
 
 
 def content_of_result(role: str, result: Combination) -> Content:
-    def new(_actor: bytes, _stamp: int) -> Iterator[NewVersion | None]:
-        for name, score in result.candidates:
-            yield None if score is None else (role, name if role == MEMBER else entry_of(name, score_bytes(score)))
+    def version_of(name: bytes, score: float) -> NewVersion:
+        return xxh3_64_digest(name) + name, role, name if role == MEMBER else entry_of(name, score_bytes(score))
 
-    return Content(role, new, result.is_by_hash)
+    def batches(_actor: bytes) -> Iterator[Batch]:
+        for some in in_portions(result.candidates, lambda candidate: 2 * len(candidate[0]) + ENTRY_BYTES):
+            yield [version_of(name, score) for name, score in some if score is not None]
+
+    return Content(role, batches, result.is_by_hash)
 
 
 def content_of(role: str, record: bytes, wall_ms: int) -> Content:
-    """Of a record that shows a collection with this content type."""
-    if role == HASH.entry:
-        fields = versions.fields_in(HASH, record, wall_ms)
-        return Content(role, lambda _actor, _stamp: fields.copied(), isinstance(fields.by_name, Rows))
-    if role == LIST.entry and (all_ := elements(record, wall_ms)) is not None:
-        return Content(role, lambda _actor, _stamp: ((role, each.value) for each in all_.each_entry()), flags=EDITED)
-    if role == STREAM.entry and (stream := stream_in(record, wall_ms)) is not None:
-        return Content(role, partial(_of_stream, stream))
-    operand = any_set_in(record, wall_ms)
-    assert operand is not None, "it has none of the other types"
-    content = content_of_result(role, Combination(operand.by_hash(), operand.size))
-    index = versions.fields_in(SORTED, record, wall_ms).in_order if role == SORTED.entry else None
-    return content._replace(derived=index) if isinstance(index, Tree) else content
-
-
-def _of_stream(stream: Stream, actor: bytes, _stamp: int) -> Iterator[NewVersion]:
-    """The cursors of its groups have seen all rows of the copy."""
-    for row in stream.rows(stream_rows.CONSUMERS, stream_rows.ENTRIES):
-        if (value := row.value).startswith(stream_rows.GROUPS):
-            group = stream_rows.group_in(copied_group(stream, stream.group_of(row)))
-            cursor = stream_rows.Cursor(group.last, stream_rows.NO_EPOCH, [(actor, stream.size)], [])
-            value = stream_rows.Group(group.name, group.read, [cursor]).value()
-        yield STREAM.entry, value
-    yield STREAM.entry, stream.head()._replace(epoch=stream_rows.NO_EPOCH).value()
+    """Returns a copy of the collection that a record shows, which has this content type."""
+    source = source_in(role, record, wall_ms)
+    return Content(role, source.batches, source=source)
 
 
 # -- at the target
@@ -107,7 +79,7 @@ def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> 
 def place_body(draft: Draft, actor: bytes, expiry_ms: int) -> None:
     pause()  # so no later step shares its write, which the other owners could not make from the body
     body, old = draft.bucket.staged.get(draft.bucket.row_key(actor)), draft.record
-    if body is None or has_placed(draft, actor):
+    if body is None or any(has_placed(draft, each) for each in body.vector):
         raise Busy(NOT_STAGED)
     if not body.rows.size:
         delete(draft)

@@ -21,6 +21,7 @@ import msgspec
 from ringwise.core.cluster.lineage import Lineage, Mark
 from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.data.ballots import NO_BALLOT
+from ringwise.core.data.collections.amending import Amendment
 from ringwise.core.data.collections.building import Part
 from ringwise.core.data.merging.versions import Write as WriteSpec
 from ringwise.core.data.record import bytes_header, encoded
@@ -544,6 +545,17 @@ class StagePart(_Request, frozen=True, tag=85):
     role: str
     number: int
     part: Part
+
+
+class AmendStaged(_Request, frozen=True, tag=230):
+    """The next part of a large copy that is made from an earlier one. An owner without that refuses with LACKING."""
+
+    slot: int
+    rkey: bytes
+    actor: bytes  # of its new versions. It names the copy
+    earlier: bytes  # the actor that names the earlier copy
+    number: int
+    part: Amendment
 
 
 class FindStaged(_Request, frozen=True, tag=86):

@@ -4,21 +4,25 @@
     the owners stage the last one ─┘
 
 So a copy is as fast as its slowest owner. An owner that fails drops out, and catches up later (V4).
+If the source of a step has changed during its copy, only the rows that differ follow (amending.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from math import inf
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level
-from ringwise.core.data.collections.building import Content, Part, build
+from ringwise.core.data.collections.amending import Amendment, amend, can_amend
+from ringwise.core.data.collections.building import Content, Part, Source, build
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.record import size_of
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, WritesStopped
 from ringwise.core.fibers import Future, Semaphore, Work
 from ringwise.core.jobs.job import Job, never
@@ -27,10 +31,13 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers import messages
-from ringwise.core.peers.messages import FindStaged, NodeId, StagedReply, StagePart
-from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, StagedCopies
+from ringwise.core.peers.messages import AmendStaged, FindStaged, NodeId, StagedReply, StagePart
+from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, NextPart, StagedCopies
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait
+SOURCES_KEPT = (
+    BUILT_AT_ONCE  # of the latest copies, for their amendments. Each holds on to the pages of an earlier state
+)
 SILENT_TIMEOUTS = KEPT_TIMEOUTS // 2  # an owner may have to wait for two flushes
 ATTEMPTS_MAX = 4  # of one step: plain SETs and repairs may change its keys although they are reserved
 TOO_OFTEN = f"the keys have changed during {ATTEMPTS_MAX} copies, nothing was done; try again"
@@ -38,11 +45,22 @@ TOO_OFTEN = f"the keys have changed during {ATTEMPTS_MAX} copies, nothing was do
 
 class Staged(NamedTuple):
     actor: bytes
-    size: int  # how many versions it has
+    size: int  # how many versions it has. For an amended copy, it is the number of the source's rows
+    stamp: int
+    vector: Mapping[bytes, int]
 
 
 Outcome: TypeAlias = Staged | Failure | None  # None: too few owners are up, so it has not begun
+P = TypeVar("P", Part, Amendment)
+_Parts: TypeAlias = Generator[P | Tree, Any, None]  # as `Building`
 Answers: TypeAlias = dict[NodeId, int]  # 0, or the reason for a refusal
+
+
+class _Earlier(NamedTuple):
+    """A copy that may have to be amended."""
+
+    source: Source
+    staged: Staged
 
 
 class _Attempt(NamedTuple):
@@ -65,19 +83,33 @@ class Copying(NodeProtocol):
         self._owners = _Owners(shared, local)
         self._building = Semaphore(BUILT_AT_ONCE, partial(self._timers.after, 0))
         self._attempts: dict[int, _Attempt] = {}  # by the identity of their command
+        self._earlier: dict[int, _Earlier] = {}  # the same, the oldest first
         self._timer = self._timers.add(self._forget_attempts)
 
     def stage(
         self, bucket: Bucket, key: bytes, content: Content, level: Level, then: Callable[[Outcome], None]
     ) -> None:
         """Calls `then` when enough owners of the key have the body."""
+        self._start(bucket, key, content, level, None, then)
 
-        def copy(job: Job) -> None:
-            with self._building:
-                outcome = _Copy(self._shared, job, bucket, key, content).stage(self._owners, level)
+    def _start(
+        self,
+        bucket: Bucket,
+        key: bytes,
+        content: Content,
+        level: Level,
+        earlier: _Earlier | None,
+        then: Callable[[Outcome], None],
+    ) -> None:
+        def run(job: Job) -> None:
+            copy = _Copy(self._shared, job, self._owners, bucket, key, level)
+            outcome = copy.amend(earlier, content.source) if earlier and content.source else None
+            if outcome is None:
+                with self._building:
+                    outcome = copy.build(content)
             then(outcome)
 
-        self._shared.jobs.start(copy, holds_records=never)
+        self._shared.jobs.start(run, holds_records=never)
 
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
@@ -91,20 +123,28 @@ class Copying(NodeProtocol):
             def staged(outcome: Outcome) -> None:
                 number = last.number + 1 if last else 1
                 self._attempts[id(command)] = _Attempt(command, sources, outcome, number, self._now.now_ms)
+                if content.source and isinstance(outcome, Staged):
+                    self._keep(id(command), _Earlier(content.source, outcome))
                 self._timer.wake()
                 end_busy()
                 then()
 
             end_busy = self._long_steps.keep_busy(bucket.slot_of(key))
-            self.stage(bucket, key, content, level, staged)
+            self._start(bucket, key, content, level, self._earlier.pop(id(command), None), staged)
 
         return Unstaged(stage, is_first=last is None)
+
+    def _keep(self, command: int, earlier: _Earlier) -> None:
+        self._earlier[command] = earlier
+        if len(self._earlier) > SOURCES_KEPT:
+            del self._earlier[next(iter(self._earlier))]
 
     def _forget_attempts(self) -> float:
         """Forgets the attempts whose bodies the owners have given up."""
         kept_ms = KEPT_TIMEOUTS * self._timeout_ms
         since_ms = self._now.now_ms - kept_ms
         self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
+        self._earlier = {key: each for key, each in self._earlier.items() if key in self._attempts}
         return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
 
     def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
@@ -125,7 +165,7 @@ class _Owners(NodeProtocol):
     def ask(
         self,
         owners: Sequence[NodeId],
-        message: StagePart | FindStaged,
+        message: NextPart | FindStaged,
         timeouts: float,
         then: Callable[[Answers], None],
     ) -> None:
@@ -133,7 +173,7 @@ class _Owners(NodeProtocol):
         end_ms = self._now.now_ms + timeouts * self._timeout_ms
         self._shared.jobs.start(lambda job: then(self._answers(job, owners, message, end_ms)), holds_records=never)
 
-    def _answers(self, job: Job, owners: Sequence[NodeId], message: StagePart | FindStaged, end_ms: float) -> Answers:
+    def _answers(self, job: Job, owners: Sequence[NodeId], message: NextPart | FindStaged, end_ms: float) -> Answers:
         me = self._peers.me
         sent = job.ask_each([each for each in owners if each != me], message, StagedReply, background=True)
         questions: list[Question[StagedReply]] = [*sent]
@@ -154,41 +194,74 @@ class _Owners(NodeProtocol):
 
 
 class _Copy(NodeProtocol):
-    """Builds one body, on the fiber of a job."""
+    """Makes one body, on the fiber of a job."""
 
-    def __init__(self, shared: SharedState, job: Job, bucket: Bucket, key: bytes, content: Content) -> None:
+    def __init__(
+        self, shared: SharedState, job: Job, owners: _Owners, bucket: Bucket, key: bytes, level: Level
+    ) -> None:
         super().__init__(shared)
-        self._job, self._role = job, content.role
+        self._job, self._owners, self._level = job, owners, level
         self._slot, self._row_key = bucket.slot_of(key), bucket.row_key(key)
-        self._actor = self._dots.single_use_actor()
-        self._parts = build(content, self._actor, self._clock.issue(), self._config.collection_limit(in_pages=True))
+        self._bytes_max = self._config.collection_limit(in_pages=True)
 
-    def stage(self, owners: _Owners, level: Level) -> Outcome:
-        """Sends the owners one part after another, and returns when enough of them have all parts, or too few are left."""
-        replicas = self._topology.in_scope(self._topology.owner_set[self._slot], level.write_scope)
-        need = replicas.needed(level.w)
+    def build(self, content: Content) -> Outcome:
+        """Makes it from nothing."""
+        actor, stamp = self._dots.single_use_actor(), self._clock.issue()
+        parts = build(content, actor, stamp, self._bytes_max)
+        last = self._send(parts, lambda number, part: StagePart(*self._head(), actor, content.role, number, part))
+        if not isinstance(last, Part):
+            return last
+        assert last.totals is not None
+        return Staged(actor, last.totals.count, stamp, {actor: last.totals.count})
+
+    def amend(self, earlier: _Earlier, source: Source) -> Outcome:
+        """Makes it from an earlier one. Returns None if it has to be built instead, as when an owner lacks the earlier one."""
+        is_within_limit = size_of(source.record) <= self._bytes_max
+        if not (self._topology.allows(Format.AMENDED_COPIES) and is_within_limit and can_amend(earlier.source, source)):
+            return None
+        actor, before = self._dots.single_use_actor(), earlier.staged
+        parts = amend(earlier.source, before.vector, source, actor, before.stamp)
+        last = self._send(parts, lambda number, part: AmendStaged(*self._head(), actor, before.actor, number, part))
+        if not isinstance(last, Amendment):
+            return last
+        return Staged(actor, source.rows.size, before.stamp, {**before.vector, actor: last.last_counter})
+
+    def _head(self) -> tuple[int, int, int, bytes]:
+        return self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
+
+    def _send(self, parts: _Parts[P], message_of: Callable[[int, P], NextPart]) -> P | Failure | None:
+        """Sends the owners one part after another, and returns the last one when enough of them have all.
+
+        Returns None if too few are up, or if one lacks the body that is to be amended.
+        """
+        replicas = self._topology.in_scope(self._topology.owner_set[self._slot], self._level.write_scope)
+        need = replicas.needed(self._level.w)
         left = [each for each in replicas.writers if self._peers.is_up(each) and each not in replicas.distant]
         if replicas.votes(left) < need:
             return None
         numbers = count()
-        part: Part | Staged | Failure = self._build_part()
-        while isinstance(part, Part):
-            head = self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
-            message, answered = StagePart(*head, self._actor, self._role, next(numbers), part), Future()
-            owners.ask(left, message, SILENT_TIMEOUTS, answered.set)
-            part = self._build_part() if part.totals is None else Staged(self._actor, part.totals.count)
+        part = self._build_part(parts)
+        while not isinstance(part, Failure):
+            sent, answered = part, Future()
+            self._owners.ask(left, message_of(next(numbers), sent), SILENT_TIMEOUTS, answered.set)
+            if not sent.is_last:
+                part = self._build_part(parts)
             refusals: Answers = answered.get()
+            if isinstance(sent, Amendment) and messages.LACKING in refusals.values():
+                return None
             left = [each for each in left if not refusals[each]]
             if (votes := replicas.votes(left)) < need:
                 return QuorumNotReached(need, votes)
+            if sent.is_last:
+                break
         return part
 
-    def _build_part(self) -> Part | Failure:
+    def _build_part(self, parts: _Parts[P]) -> P | Failure:
         """Has a worker build the next part. On the way, a sort may need some of its runs on the disk."""
         try:
-            built = self._compute(None)
+            built = self._compute(parts, None)
             while isinstance(built, Tree):
-                built = self._compute(self._spill(built))
+                built = self._compute(parts, self._spill(built))
         except PageUnreadable as fault:
             return fault.failure
         except Failure as failure:
@@ -197,8 +270,8 @@ class _Copy(NodeProtocol):
             return failure_of(mistake, self._conditions)
         return built
 
-    def _compute(self, spilled: Tree | None) -> Part | Tree:
-        built: Part | Tree = self._job.wait(partial(self._store.compute, partial(self._parts.send, spilled)))
+    def _compute(self, parts: _Parts[P], spilled: Tree | None) -> P | Tree:
+        built: P | Tree = self._job.wait(partial(self._store.compute, partial(parts.send, spilled)))
         return built
 
     def _spill(self, run: Tree) -> Tree:

@@ -9,11 +9,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
+from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections import collection_sync
-from ringwise.core.data.collections.building import body_of, empty_trees, placed, with_part
+from ringwise.core.data.collections.amending import amended
+from ringwise.core.data.collections.building import Growing, placed
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES
@@ -23,12 +25,13 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import FindStaged, StagedReply, StagePart, encode
+from ringwise.core.peers.messages import AmendStaged, FindStaged, StagedReply, StagePart, encode
 
 KEPT_TIMEOUTS = 60  # request timeouts without a part
 LOOK_MS = 50  # until a copy that was placed gives up its memory
 LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with the head
 Reply = Callable[[int], None]  # gets 0, or the reason for a refusal
+NextPart: TypeAlias = StagePart | AmendStaged
 
 
 @dataclass(eq=False)
@@ -37,14 +40,14 @@ class _Copy:
     slot: int
     rkey: bytes
     name: bytes  # of its body in the bucket
-    trees: list[Tree]
+    growing: Growing
     used_ms: float = 0.0
     count: int = 0  # of the parts in the trees
     is_busy: bool = False
 
     @property
     def memory_bytes(self) -> int:
-        return sum(tree.memory_bytes for tree in self.trees)
+        return sum(tree.memory_bytes for tree in self.growing.trees)
 
 
 class StagedCopies(NodeProtocol):
@@ -60,10 +63,10 @@ class StagedCopies(NodeProtocol):
         self._copies: dict[bytes, _Copy] = {}  # by actor
         self._timer = self._timers.add(self._drop_ended)
 
-    def receive(self, link: Link, message: StagePart | FindStaged) -> None:
+    def receive(self, link: Link, message: NextPart | FindStaged) -> None:
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
 
-    def answer(self, message: StagePart | FindStaged, reply: Reply) -> None:
+    def answer(self, message: NextPart | FindStaged, reply: Reply) -> None:
         """The sender repeats a message that gets no answer."""
         if message.epoch > self._topology.epoch:
             return
@@ -79,11 +82,10 @@ class StagedCopies(NodeProtocol):
 
     # -- parts
 
-    def _take(self, bucket: Bucket, message: StagePart, reply: Reply) -> None:
+    def _take(self, bucket: Bucket, message: NextPart, reply: Reply) -> None:
         actor = message.actor
-        if not message.number and actor not in self._copies:
-            trees = empty_trees(message.role)
-            self._copies[actor] = _Copy(bucket, message.slot, message.rkey, bucket.row_key(actor), trees)
+        if not message.number and actor not in self._copies and (start := self._start_of(bucket, message)):
+            self._copies[actor] = _Copy(bucket, message.slot, message.rkey, bucket.row_key(actor), start)
             self._timer.after(LOOK_MS)
         if (copy := self._copies.get(actor)) is None or message.number > copy.count:
             reply(messages.LACKING)
@@ -93,30 +95,48 @@ class StagedCopies(NodeProtocol):
             reply(0)
         elif not copy.is_busy:
             copy.is_busy = True
-            then = partial(self._appended, copy, message, reply)
-            self._store.compute(partial(with_part, copy.trees, message.part), then)
+            self._store.compute(partial(_with_part, copy.growing, message), partial(self._grown, copy, message, reply))
 
-    def _appended(self, copy: _Copy, message: StagePart, reply: Reply, trees: list[Tree] | BaseException) -> None:
-        if isinstance(trees, list):
-            copy.trees, room = trees, self._config.memtable_bytes // 2
-            is_full = sum(each.memory_bytes for each in self._copies.values()) > room
-            has_share = copy.memory_bytes * len(self._copies) > room
-            if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.part.totals else is_full and has_share:
-                self._store.stage(copy.slot, copy.rkey, trees, partial(self._keep, copy, message, reply))
-                return
-        self._keep(copy, message, reply, trees)
+    def _start_of(self, bucket: Bucket, message: NextPart) -> Growing | None:
+        """Returns what the first part is added to, or None if this node lacks the complete earlier body."""
+        if isinstance(message, StagePart):
+            return Growing.empty(message.role)
+        earlier = self._copies.get(message.earlier)
+        if earlier is None or earlier.rkey != message.rkey:  # the bucket may have been flushed
+            return None
+        return earlier.growing if earlier.name in bucket.staged else None
 
-    def _keep(self, copy: _Copy, message: StagePart, reply: Reply, trees: list[Tree] | BaseException) -> None:
-        if isinstance(trees, BaseException):
-            if isinstance(trees, MISTAKES):  # the store reports its own faults
-                failure_of(trees, self._conditions)
-            self._drop(message.actor)
-            reply(messages.DAMAGED)
+    def _grown(self, copy: _Copy, message: NextPart, reply: Reply, growing: Growing | BaseException) -> None:
+        if isinstance(growing, BaseException):
+            self._fail(message, reply, growing)
             return
-        copy.trees, copy.count, copy.is_busy = trees, copy.count + 1, False
-        if (totals := message.part.totals) is not None:
-            copy.bucket.staged[copy.name] = body_of(message.role, message.actor, trees, totals)
+        copy.growing, room = growing, self._config.memtable_bytes // 2
+        is_full = sum(each.memory_bytes for each in self._copies.values()) > room
+        has_share = copy.memory_bytes * len(self._copies) > room
+        if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.part.is_last else is_full and has_share:
+            self._store.stage(copy.slot, copy.rkey, growing.trees, partial(self._stored, copy, message, reply))
+        else:
+            self._keep(copy, message, reply)
+
+    def _stored(self, copy: _Copy, message: NextPart, reply: Reply, trees: list[Tree] | BaseException) -> None:
+        if isinstance(trees, BaseException):
+            self._fail(message, reply, trees)
+            return
+        copy.growing = copy.growing._replace(trees=trees)
+        self._keep(copy, message, reply)
+
+    def _keep(self, copy: _Copy, message: NextPart, reply: Reply) -> None:
+        copy.count += 1
+        copy.is_busy = False
+        if message.part.is_last:
+            copy.bucket.staged[copy.name] = copy.growing.body()
         reply(0)
+
+    def _fail(self, message: NextPart, reply: Reply, error: BaseException) -> None:
+        if isinstance(error, MISTAKES):  # the store reports its own faults
+            failure_of(error, self._conditions)
+        self._drop(message.actor)
+        reply(messages.DAMAGED)
 
     # -- bodies
 
@@ -162,3 +182,9 @@ class StagedCopies(NodeProtocol):
     def _drop(self, actor: bytes) -> None:
         copy = self._copies.pop(actor)
         copy.bucket.staged.pop(copy.name, None)
+
+
+def _with_part(growing: Growing, message: NextPart) -> Growing:
+    if isinstance(message, StagePart):
+        return growing.with_part(message.actor, message.part)
+    return amended(growing, message.actor, message.part)

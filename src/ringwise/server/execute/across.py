@@ -166,6 +166,7 @@ class _Transaction:
         self._plan_members()
         self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: it has still to scan
+        self._mirrors: dict[bytes, bytes] = {}  # of large collections, by key (V4)
         self._timed_runs, self._writes_on_copies = 0, True
 
     def _plan_members(self) -> None:
@@ -266,7 +267,7 @@ class _Transaction:
         for pattern in self._listings:
             self._listing_of(attempt, pattern)
         self._wait_for_turn(attempt)
-        used = UsedGroups(self._view, attempt, self._writes_on_copies)
+        used = UsedGroups(self._view, attempt, self._writes_on_copies, self._mirrors)
         view = AcrossView.of(self._view, attempt, used, partial(self._listing_of, attempt))
         try:
             results = self._run(view)

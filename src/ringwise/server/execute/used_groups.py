@@ -24,6 +24,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import context_of, with_agreed_expiry
 from ringwise.core.errors import Busy, OverLimit
+from ringwise.core.fibers import wait
 from ringwise.core.operations import lists
 from ringwise.core.operations.table import name_of
 from ringwise.core.peers.messages import NodeId
@@ -89,7 +90,9 @@ class _Distant(Struct, eq=False):
 class UsedGroups:
     """Those of one run. Its methods wait, and raise a Failure if the run cannot count."""
 
-    def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool) -> None:
+    def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool, mirrors: dict[bytes, bytes]) -> None:
+        """`mirrors` has those that earlier runs have made, by their keys, and gets the new ones."""
+        self._mirrors = mirrors
         self._view, self._node, self._attempt, self._group_of = view, view.node, attempt, view.bucket.group_of
         self.copies, self._writes_on_copies = attempt.begin_run(), writes_on_copies
         self._on_copies = ItemView.of(view.call.table, view.node, self.copies)
@@ -183,19 +186,31 @@ class UsedGroups:
 
     def _whole(self, key: bytes, outline: bytes) -> bytes:
         """This node makes a mirror of the collection (V4). Only the holder has one that the run has changed."""
-        get, began_ms = (
-            partial(self._node.reads.get, bucket=self._view.bucket, ordered=False, raw=True),
-            self._node.now.now_ms,
-        )
-        if (gather := self._view.gather([partial(get, key, without_fallbacks(QUORUM))])).failures:
-            raise gather.worst()
+        began_ms = self._node.now.now_ms
+        record = self._mirror_after_changes(key)
+        if record is None or context_of(record) != context_of(outline):
+            get = partial(self._node.reads.get, bucket=self._view.bucket, ordered=False, raw=True)
+            if (gather := self._view.gather([partial(get, key, without_fallbacks(QUORUM))])).failures:
+                raise gather.worst()
+            record = gather.records[0]
         self.until_ms += self._node.now.now_ms - began_ms
-        if context_of(record := gather.records[0]) == context_of(outline):
+        self._mirrors[key] = record
+        if context_of(record) == context_of(outline):
             return with_agreed_expiry(record, self.copies.wall_ms) if is_linearizable(record) else record
         if not (self._attempt.terms.repairs or key in self.written):
             raise Conflict
         (reply,) = self.run([([key], (RECORD, (key,)), False)])
         return beside_the_loop(partial(indexed_if_large, value_in(reply)))
+
+    def _mirror_after_changes(self, key: bytes) -> bytes | None:
+        """Returns the mirror of an earlier run with the holder's later changes, or None. An owner has its own record instead."""
+        node, bucket = self._node, self._view.bucket
+        slot = bucket.slot_of(key)
+        if key not in self._mirrors or node.topology.stores(node.id, slot):
+            return None
+        holder = self._attempt.holder_of(key)
+        record: bytes | None = wait(partial(node.catch_up.fetch, holder, slot, bucket.row_key(key), self._mirrors[key]))
+        return record
 
     # -- the holders
 

@@ -73,7 +73,7 @@ def test_a_tree_is_copied_by_whole_leaves(seed):
     source, copy = Tree.of_sorted(keys, keys[::-1], Snapshot()), Tree.of_sorted([], [], Snapshot())
     while len(copy) < len(source):
         before, end = copy, len(copy) + rng.choice((1, 7, 60))
-        copy = copy.extended([(leaf.keys, leaf.values) for leaf in source.leaves(len(copy), end)])
+        copy = copy.extended([leaf_of(leaf.keys, leaf.values) for leaf in source.leaves(len(copy), end)])
         assert height_of(copy.root) >= height_of(before.root) and list(copy.keys_from(0)) == keys[:end]
     assert hash_of(copy.root) == hash_of(source.root) and list(map(copy.find, keys)) == keys[::-1]
 

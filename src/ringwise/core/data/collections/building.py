@@ -1,103 +1,217 @@
 """Builds the trees of a large copy in the order of their keys, in bounded memory (V11).
 
-    versions ─▶ rows ─────────────────────────────▶ parts of tree 0 ─┐
-                 └─▶ derived entries ─▶ sorted ───▶ parts of tree 2 ─┴─▶ each owner appends them ─▶ the *body*
+    batches of versions ─▶ rows ───────────────────────▶ leaves of tree 0 ─┐
+                            └─▶ derived entries ─▶ sorted ─▶ leaves of tree 2 ─┴─▶ each owner appends them ─▶ the *body*
 
 All versions have one stamp, and an actor that nothing else uses. So the body does not depend on what the target has.
 What does not come in order goes through an external merge sort, whose runs are staged trees. Workers run all of this.
+
+Only the builder divides the entries into leaves, and hashes them. An owner does nothing for a single entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from functools import reduce
 from heapq import merge
-from itertools import chain, starmap
-from typing import Any, NamedTuple, TypeAlias
+from itertools import chain, count, repeat, starmap
+from operator import attrgetter, itemgetter, xor
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Struct
-from xxhash import xxh3_64_digest
+from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import indexed_collection as indexed
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.derived import DERIVATIONS, Entry
-from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, name_of
-from ringwise.core.data.collections.pages import ENTRY_BYTES, Snapshot
+from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection
+from ringwise.core.data.collections.pages import ENTRY_BYTES, Leaf, Snapshot, hash_of, leaf_of
 from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
 from ringwise.core.data.collections.totals import Totals
-from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.record import Sibling, pack
+from ringwise.core.data.collections.tree import Tree, divided
+from ringwise.core.data.record import Dot, Sibling, pack
 from ringwise.core.data.types.or_map import KINDS
 from ringwise.core.errors import CollectionTooLarge
 
-# Bytes of memory. The tests change them.
-PART_BYTES = 256 * 1024
-RUN_BYTES = 6 * 1024 * 1024
-_ROWS, _DERIVED = 0, 2  # in `IndexedCollection.trees`
+T = TypeVar("T")
 
-NewVersion: TypeAlias = tuple[str, bytes]  # a content type and a value
+# Bytes of memory. The tests change them.
+PART_BYTES = 512 * 1024
+RUN_BYTES = 6 * 1024 * 1024
+ROWS, DERIVED = 0, 2  # in `IndexedCollection.trees`
+
+NewVersion: TypeAlias = tuple[
+    bytes, str, bytes
+]  # the key of its row (rows.py), a content type and a value. It is no contribution
+Batch: TypeAlias = list[NewVersion]  # It has all versions of its rows, and those of a row follow each other.
+
+
+class Source(ABC):
+    """One state of a collection that is copied. Its rows keep their keys, so nothing has to be sorted."""
+
+    flags = 0  # of each new version
+    derived: Tree | None = None  # if the copy has the same
+    cut = 0  # of the key. What a row shows may depend on it (or_map.py)
+
+    def __init__(self, role: str, record: bytes) -> None:
+        self.role = role
+        self.record = record
+
+    @property
+    @abstractmethod
+    def rows(self) -> Tree:
+        """Returns the rows, without the versions that have ended with the key. Only a worker may ask."""
+
+    @abstractmethod
+    def rewritten(self, keys: list[bytes], values: list[bytes], seen: list[Dot]) -> Batch:
+        """Returns the versions that show what these entries of `rows` do. `seen` is a vector that covers the copy's members."""
+
+    def summary_keys(self) -> Collection[bytes]:
+        """Returns the keys of the rows whose copies depend on other rows, too."""
+        return ()
+
+    def ending(self) -> Batch:
+        """Returns the versions that follow those of all rows."""
+        return []
+
+    def batches(self, actor: bytes) -> Iterator[Batch]:
+        for leaves in leaves_in_portions(self.rows):
+            yield self.rewritten(*columns_in(leaves), [(actor, self.rows.size)])
+        if ending := self.ending():
+            yield ending
 
 
 class Content(NamedTuple):
     """What a new collection is to have."""
 
     role: str
-    # It gets the actor and the stamp. Those of a member follow each other. None stands for work that has found nothing.
-    versions: Callable[[bytes, int], Iterable[NewVersion | None]]
+    batches: Callable[
+        [bytes], Iterable[Batch]
+    ]  # It gets the actor. Each batch takes a few milliseconds, and may be empty.
     is_in_order: bool = True  # of the rows
-    derived: Tree | None = None  # of the source, if the copy has the same
-    flags: int = 0  # of each version
+    source: Source | None = None  # if it is a copy of one collection
+
+
+class LeafShape(NamedTuple):
+    size: int  # how many entries it has
+    memory_bytes: int
+    hash: int
 
 
 class Part(Struct, array_like=True, frozen=True):
     """The next entries of one tree. It may have none."""
 
-    tree: int = _ROWS
+    tree: int = ROWS
     keys: list[bytes] = []
     values: list[bytes] = []
     totals: Totals | None = None  # in the last part
+    shapes: list[LeafShape] = []  # of the leaves that have these entries. A node of 0.8.0 sends none, and ignores them
+
+    @staticmethod
+    def of(tree: int, leaves: Sequence[Leaf]) -> Part:
+        shapes = [LeafShape(len(leaf.keys), leaf.memory_bytes, hash_of(leaf)) for leaf in leaves]
+        return Part(tree, *columns_in(leaves), None, shapes)
+
+    @property
+    def is_last(self) -> bool:
+        return self.totals is not None
+
+    def leaves(self) -> list[Leaf]:
+        """Returns new leaves with its entries."""
+        if not self.shapes:
+            return divided(leaf_of(self.keys, self.values))
+        leaves, start = [], 0
+        for size, memory_bytes, hashed in self.shapes:
+            end = start + size
+            leaves.append(Leaf(self.keys[start:end], self.values[start:end], memory_bytes, hash=hashed))
+            start = end
+        return leaves
 
 
 Building: TypeAlias = Generator[Part | Tree, Any, None]  # for a tree, it expects the staged one
 
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
-    """It yields every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
-    role, totals, rows, derived = content.role, Totals(), _Sorter(), _Sorter()
-    derivation = DERIVATIONS.get(role) if content.derived is None else None
-    for some in _rows_of(content, actor, stamp):
-        totals = totals.after([*chain.from_iterable(some.values())], ())
+    """Yields the parts of a body, every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
+    role, totals, unordered, derived = content.role, Totals(), _Sorter(), _Sorter()
+    flags, same_derived = (content.source.flags, content.source.derived) if content.source else (0, None)
+    derivation = DERIVATIONS.get(role) if same_derived is None else None
+    name_in = itemgetter(slice(rows_class(role).hash_bytes, None))
+    for batch in content.batches(actor):
+        rows = new_rows(batch, actor, totals.count + 1, stamp, flags)
+        totals = totals.plus(_totals_of(rows.values(), stamp))
         if totals.size > bytes_max:
             raise CollectionTooLarge(totals.size, bytes_max, KINDS[role].noun if role in KINDS else "set")
-        keys = list(some) if role in IN_ORDER else [xxh3_64_digest(name) + name for name in some]
-        values = list(map(pack, some.values()))
-        yield Part(_ROWS, keys, values) if content.is_in_order else Part()
-        if not content.is_in_order:
-            yield from rows.add(zip(keys, values, strict=True))
+        values = list(map(pack, rows.values()))
+        if content.is_in_order:
+            yield Part.of(ROWS, divided(leaf_of(list(rows), values)))
+        else:
+            yield Part()
+            yield from unordered.add(zip(rows, values, strict=True))
         if derivation is not None:
-            yield from derived.add(filter(None, starmap(derivation.entry_of, some.items())))
-    yield from _parts(_ROWS, rows.merged())
-    yield from _parts(_DERIVED, derived.merged() if content.derived is None else _entries(content.derived))
+            yield from derived.add(filter(None, map(derivation.entry_of, map(name_in, rows), rows.values())))
+    yield from _parts(ROWS, unordered.merged())
+    if same_derived is None:
+        yield from _parts(DERIVED, derived.merged())
+    else:
+        yield from (Part.of(DERIVED, leaves) for leaves in leaves_in_portions(same_derived))
     yield Part(totals=totals)
 
 
-def _rows_of(content: Content, actor: bytes, stamp: int) -> Iterator[dict[bytes, Row]]:
-    some: dict[bytes, Row] = {}
-    counter = size = 0
-    for each in content.versions(actor, stamp):
-        if each is None:
-            name = None
-        else:
-            counter += 1
-            name = name_of(version := Sibling(actor, counter, stamp, 0, content.flags, each[0], False, each[1]))
-        if size >= PART_BYTES and name not in some:
-            yield some
-            some, size = {}, 0
-        size += ENTRY_BYTES
-        if name is not None:
-            some[name] = (*some.get(name, ()), version)
-            size += len(name) + len(version.value)
-    yield some
+def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> dict[bytes, Row]:
+    """Returns the rows of a batch by their keys. Their versions have the counters from `first` on."""
+    keys, content_types, values = (list(map(itemgetter(at), batch)) for at in range(3))
+    heads = repeat(actor), count(first), repeat(stamp), repeat(0), repeat(flags)
+    versions = list(map(Sibling, *heads, content_types, repeat(False), values))
+    rows: dict[bytes, Row] = dict(zip(keys, zip(versions), strict=True))
+    if len(rows) < len(keys):
+        rows = {}
+        for key, version in zip(keys, versions, strict=True):
+            rows[key] = (*rows.get(key, ()), version)
+    return rows
+
+
+def in_portions(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
+    """Yields lists of the items, each of which fills about one part."""
+    portion, size = [], 0
+    for item in items:
+        portion.append(item)
+        if (size := size + bytes_of(item)) >= PART_BYTES:
+            yield portion
+            portion, size = [], 0
+    if portion:
+        yield portion
+
+
+def leaves_in_portions(tree: Tree) -> Iterator[list[Leaf]]:
+    return in_portions(tree.leaves(0, tree.size), attrgetter("memory_bytes"))
+
+
+def columns_in(leaves: Iterable[Leaf]) -> tuple[list[bytes], list[bytes]]:
+    """Returns all their keys, and all their values."""
+    keys, values = [], []
+    for leaf in leaves:
+        keys += leaf.keys
+        values += leaf.values
+    return keys, values
+
+
+def entry_bytes(entry: Entry) -> int:
+    """Returns the memory that an entry takes in a leaf."""
+    return len(entry[0]) + len(entry[1]) + ENTRY_BYTES
+
+
+def rows_class(role: str) -> type[Rows]:
+    return ListRows if role in IN_ORDER else Rows
+
+
+def _totals_of(rows: Iterable[Row], stamp: int) -> Totals:
+    """Returns the totals of new rows. They have one stamp, and no contributions."""
+    codes = list(map(pack, chain.from_iterable(rows)))
+    checksum = reduce(xor, map(xxh3_64_intdigest, codes), 0)
+    return Totals(checksum, sum(map(len, codes)), stamp, stamp, count=len(codes)) if codes else Totals()
 
 
 def _entries(tree: Tree) -> Iterator[Entry]:
@@ -105,15 +219,8 @@ def _entries(tree: Tree) -> Iterator[Entry]:
 
 
 def _parts(tree: int, entries: Iterable[Entry]) -> Building:
-    part, size = Part(tree), 0
-    for key, value in entries:
-        part.keys.append(key)
-        part.values.append(value)
-        if (size := size + len(key) + len(value) + ENTRY_BYTES) >= PART_BYTES:
-            yield part
-            part, size = Part(tree), 0
-    if size:
-        yield part
+    for some in in_portions(entries, entry_bytes):
+        yield Part.of(tree, divided(leaf_of([key for key, _ in some], [value for _, value in some])))
 
 
 class _Sorter:
@@ -125,7 +232,7 @@ class _Sorter:
     def add(self, entries: Iterable[Entry]) -> Building:
         for entry in entries:
             self._last.append(entry)
-            self._size += len(entry[0]) + len(entry[1]) + ENTRY_BYTES
+            self._size += entry_bytes(entry)
         if self._size >= RUN_BYTES:
             self._runs.append((yield self._end_run()))
 
@@ -140,26 +247,35 @@ class _Sorter:
 # -- at an owner
 
 
-def empty_trees(role: str) -> list[Tree]:
-    kinds = ListRows if role in IN_ORDER else Rows, Tree, DERIVATIONS[role].tree if role in DERIVATIONS else Tree
-    snapshot = Snapshot()
-    return [kind.of_sorted([], [], snapshot) for kind in kinds]
+class Growing(NamedTuple):
+    """A body, as far as its parts have come."""
 
+    role: str
+    trees: Sequence[Any]  # all three of a collection
+    totals: Totals
+    vector: Mapping[bytes, int]
 
-def with_part(trees: Sequence[Tree], part: Part) -> list[Tree]:
-    """Raises PageUnreadable."""
-    entries = dict(zip(part.keys, part.values, strict=True))
-    after = [tree.with_entries(entries) if at == part.tree and entries else tree for at, tree in enumerate(trees)]
-    if part.totals is not None:
-        part.totals.note_ends(after[_DERIVED] or None)
-    return after
+    @staticmethod
+    def empty(role: str) -> Growing:
+        snapshot = Snapshot()
+        trees = [kind.of_sorted([], [], snapshot) for kind in (rows_class(role), Tree, indexed.derived_class(role))]
+        return Growing(role, trees, Totals(), {})
 
+    def with_part(self, actor: bytes, part: Part) -> Growing:
+        """Returns the body with the entries of a part behind its own. Raises PageUnreadable."""
+        trees = list(self.trees)
+        if leaves := part.leaves():
+            trees[part.tree] = trees[part.tree].extended(leaves)
+        if part.totals is None:
+            return self._replace(trees=trees)
+        part.totals.note_ends(trees[DERIVED] or None)
+        return Growing(self.role, trees, part.totals, {actor: part.totals.count})
 
-def body_of(role: str, actor: bytes, trees: Sequence[Any], totals: Totals) -> IndexedCollection:
-    """The state that has seen nothing but the members of the copy."""
-    (rows, removed, derived), progress = trees, Progress({actor: totals.count})
-    empty = indexed.without_content(role, 0, 0)
-    return indexed.following(empty, rows, (), totals, progress, Revisions(), removed, derived or None)
+    def body(self) -> IndexedCollection:
+        """Returns the state that has seen nothing but the members of the copy."""
+        rows, removed, derived = self.trees
+        empty, progress = indexed.without_content(self.role, 0, 0), Progress(dict(self.vector))
+        return indexed.following(empty, rows, (), self.totals, progress, Revisions(), removed, derived or None)
 
 
 def placed(body: IndexedCollection, others: Sequence[Sibling], progress: Progress) -> IndexedCollection:

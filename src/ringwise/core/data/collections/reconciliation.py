@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache, partial
-from itertools import islice, pairwise, product
+from itertools import islice, pairwise, product, starmap
 from typing import NamedTuple
 
 from msgspec import Struct, msgpack
@@ -27,7 +27,7 @@ from ringwise.core.data.collections.bodies import share_a_type
 from ringwise.core.data.collections.comparison import before
 from ringwise.core.data.collections.head import collection_in, decode_head, encode_head, with_collection
 from ringwise.core.data.collections.indexed_collection import TREES, IndexedCollection, with_trees
-from ringwise.core.data.collections.pages import Leaf, Snapshot, hash_of
+from ringwise.core.data.collections.pages import Leaf, Snapshot, hash_of, leaf_of
 from ringwise.core.data.collections.tree import Run, Tree
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, COUNT_AT, FORM_AT, RANGES, UNKNOWN
 from ringwise.core.errors import RecordDamaged
@@ -165,7 +165,7 @@ class Reconciliation:
         further: list[KeyRange] = []
         for (low, high, size, _), found in zip(self._waiting[:count], answered.ranges, strict=True):
             if isinstance(found, list) and len(found) > 2 and not size and high is None:  # mostly whole leaves
-                tree = tree.extended(found)
+                tree = tree.extended(list(starmap(leaf_of, found)))
             elif isinstance(found, list):
                 entries: dict[bytes, bytes | None] = dict.fromkeys(islice(tree.keys_from(tree.count_before(low)), size))
                 for keys, values in found:

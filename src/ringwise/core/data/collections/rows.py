@@ -121,17 +121,18 @@ class ListRows(Rows):
     def entry(self, rank: int) -> Sibling:
         """HOT"""
         leaf, at = self.leaf_at(rank)
-        return _entry_in(leaf.values[at])
+        return entry_in(leaf.values[at])
 
     def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
         """Those with start <= rank < end. Entries whose values lack the bytes `having` may be left out."""
         runs: Iterable[list[bytes]] = map(itemgetter(1), self.runs(start, end, backwards))
         if having:
             runs = (values for values in runs if having in b"".join(values))
-        return map(_entry_in, chain.from_iterable(runs))
+        return map(entry_in, chain.from_iterable(runs))
 
 
-def _entry_in(value: bytes) -> Sibling:
+def entry_in(value: bytes) -> Sibling:
+    """Returns the version that an encoded row of a list or a stream shows."""
     row: Row = decode_row(value)
     return row[0] if len(row) == 1 else max(row, key=age_key)
 

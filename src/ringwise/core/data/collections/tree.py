@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, chain, pairwise, repeat
 from operator import add, attrgetter
 from typing import Any, Self, TypeAlias
 
@@ -218,9 +218,8 @@ class Tree:
         root = _root_of(change.below(self.root, sorted(entries)))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
-    def extended(self, runs: Sequence[Run]) -> Self:
-        """Returns the tree with a further leaf for each run. Their keys have to ascend, and to be above all present ones."""
-        leaves = [leaf_of(keys, values) for keys, values in runs]
+    def extended(self, leaves: list[Leaf]) -> Self:
+        """Returns the tree with these new leaves at its end. Their keys have to ascend, and to be above all present ones."""
         change = _Change(self, {}, {})
         root = _root_of(change.behind(self.root, leaves))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
@@ -281,8 +280,8 @@ class _Change:
             self.growth += page.memory_bytes
         if isinstance(page, Leaf):
             self.growth += sum(leaf.memory_bytes for leaf in leaves)
-            leaves = [Leaf(page.keys, page.values, page.memory_bytes), *leaves] if page.keys else leaves
-            return [_separator(lower.keys[-1], upper.keys[0]) for lower, upper in pairwise(leaves)], leaves
+            leaves = [Leaf(page.keys, page.values, page.memory_bytes, hash=page.hash), *leaves] if page.keys else leaves
+            return _separators(leaves), leaves
         separators, pages = self.behind(page.children[-1], leaves)
         children, counts = [*page.children[:-1], *pages], [*page.counts[:-1], *map(count_of, pages)]
         after = Branch(page.keys + separators, children, counts, page.height, page.origin)
@@ -320,25 +319,34 @@ def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:
 
 
 def _split_leaf(leaf: Leaf) -> _Pages:
-    """Into leaves of about equal size; into none if it is empty."""
+    leaves = divided(leaf)
+    return _separators(leaves) if len(leaves) > 1 else [], leaves
+
+
+def divided(leaf: Leaf) -> list[Leaf]:
+    """Divides a leaf of any size into leaves that fit, of about equal size. An empty one gives none."""
     keys, values = leaf.keys, leaf.values
     if leaf.memory_bytes <= (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX):
-        return [], [leaf] if keys else []
+        return [leaf] if keys else []
     bytes_max = min(LEAF_BYTES_MAX, max(LEAF_BYTES_MAX // 2, FEW_ENTRIES * leaf.memory_bytes // len(keys)))
     if (half := len(keys) // 2) and leaf.memory_bytes < 2 * bytes_max:  # as after one insertion
         lower = leaf_of(keys[:half], values[:half])
         upper = Leaf(keys[half:], values[half:], leaf.memory_bytes - lower.memory_bytes)
         if max(lower.memory_bytes, upper.memory_bytes) <= bytes_max:
-            return [_separator(keys[half - 1], keys[half])], [lower, upper]
+            return [lower, upper]
     share = leaf.memory_bytes / (leaf.memory_bytes // bytes_max + 1)
-    starts, used = [0], 0
-    for at, size in enumerate(map(add, map(len, keys), map(len, values))):
-        if used and (used >= share or used + size + ENTRY_BYTES > bytes_max):
-            starts.append(at)
-            used = 0
-        used += size + ENTRY_BYTES
-    leaves = [leaf_of(keys[start:end], values[start:end]) for start, end in pairwise([*starts, len(keys)])]
-    return [_separator(keys[at - 1], keys[at]) for at in starts[1:]], leaves
+    ends = list(accumulate(map(add, map(add, map(len, keys), map(len, values)), repeat(ENTRY_BYTES)), initial=0))
+    leaves, start = [], 0
+    while start < len(keys):
+        end = min(bisect_left(ends, ends[start] + share), bisect_right(ends, ends[start] + bytes_max) - 1)
+        end = max(end, start + 1)
+        leaves.append(Leaf(keys[start:end], values[start:end], ends[end] - ends[start]))
+        start = end
+    return leaves
+
+
+def _separators(leaves: Sequence[Leaf]) -> list[bytes]:
+    return [_separator(lower.keys[-1], upper.keys[0]) for lower, upper in pairwise(leaves)]
 
 
 def _separator(lower: bytes, upper: bytes) -> bytes:

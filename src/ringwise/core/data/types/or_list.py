@@ -18,6 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.rows import DecodedListRows, ListRows, Position, Row, position_of, value_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
@@ -104,6 +105,12 @@ class Elements:
 
     def each_entry(self) -> Iterator[Sibling]:
         return self._rows.entries(0, self.size)
+
+    def as_tree(self) -> ListRows:
+        """Returns the rows in a tree. If it has to make one, that has only the entry of each position."""
+        if isinstance(self._rows, ListRows):
+            return self._rows
+        return ListRows.of({position_of(each): (each,) for each in self.each_entry()}, Snapshot())
 
     def entry(self, at: int) -> Sibling:
         return self._rows.entry(at)

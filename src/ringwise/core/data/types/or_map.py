@@ -449,13 +449,15 @@ class Fields(Members):
             return self._rows.totals.last_expiry_ms
         return max([Field(self.kind, row, self.cut).expiry_ms for row in self.by_name.values() if row[1:]], default=0)
 
-    def copied(self) -> Iterator[tuple[str, bytes]]:
-        """Of a hash: content types and values of new versions that show the same. An expiry follows its entry."""
-        for name, versions in self.candidates():
-            if (field := Field(self.kind, versions, self.cut, self._wall_ms)).exists:
-                yield HASH.entry, entry_of(name, field.value)
-                if field.expiry_ms:
-                    yield FIELD_EXPIRY, expiry_value(name, field.expiry_ms)
+    def copied(self, name: bytes, versions: Sequence[Sibling]) -> Sequence[tuple[str, bytes]]:
+        """Returns the content types and values of new versions that show the same as these. An expiry follows its entry."""
+        if self.kind is SORTED:
+            score = self._score_in(name, versions)
+            return () if score is None else [(SORTED.entry, pack_field(name, _PLAIN + score_bytes(score)))]
+        if not (field := Field(self.kind, versions, self.cut, self._wall_ms)).exists:
+            return ()
+        entry = HASH.entry, entry_of(name, field.value)
+        return [entry, (FIELD_EXPIRY, expiry_value(name, field.expiry_ms))] if field.expiry_ms else [entry]
 
     def __iter__(self) -> Iterator[bytes]:
         """The names of its fields."""
