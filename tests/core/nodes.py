@@ -14,23 +14,70 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of
+from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.keys import (
+    BUCKET_BYTES,
+    POSITION_BITS,
+    is_memory_row,
+    key_of,
+    position_of,
+    split_storage_key,
+    storage_key,
+)
 from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.data.merging.versions import is_dead
+from ringwise.core.data.merging.versions import is_dead, max_stamp
+from ringwise.core.data.record import is_intact
+from ringwise.core.data.row_batch import BatchMaker
 from ringwise.core.errors import Failure, OverLimit, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.local import counts
-from ringwise.core.local.interface import Backlog, DigestsCallback, LogFailed, NamesCallback
+from ringwise.core.local.interface import Backlog, DigestsCallback, Ingested, LogFailed, NamesCallback, RowsUnreadable
 from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.sink import Sink
 from ringwise.sim.lockstep import LockstepCluster
 from ringwise.sim.nodes import document_of
+from ringwise.storage.bulk.sums import may_pass_the_log
 from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import cut
 
 T = TypeVar("T")
+
+
+class DictIngestion:
+    """It stores no pages, so a large collection has to be read by its key."""
+
+    has_collections = False
+
+    def __init__(self, store):
+        self.store, self.staged_roots = store, {}
+
+    def prepare(self, batch, _known_stamp):
+        return partial(self.check, batch)
+
+    def check(self, batch):
+        return batch
+
+    def commit(self, batch, in_haste):
+        store, stored, others = self.store, [], {}
+        store.position += 1
+        store.on_batch(batch, in_haste)
+        if store.failed:
+            raise LogFailed
+        for key, record in zip(batch.keys, batch.records, strict=True):
+            slot, rkey = split_storage_key(key)
+            if not is_intact(record) or is_head(record):
+                others[rkey] = record[:8]
+            elif store.find(slot, rkey) == b"" and may_pass_the_log(record) and not is_memory_row(rkey):
+                store.put(slot, rkey, b"", record)
+                stored.append(record)
+            elif store.find(slot, rkey) != record:
+                others[rkey] = record
+        return Ingested(len(stored), sum(map(len, stored)), sorted(map(max_stamp, stored)), others)
+
+    def take_collections(self, _limit):
+        return {}
 
 
 class DictStore:
@@ -122,6 +169,30 @@ class DictStore:
 
     def stage(self, slot, rkey, trees, then):
         self.compute(lambda: [type(each)(each.root, each.size, 0, each.snapshot) for each in trees], then)
+
+    ingested_share = 0.0
+
+    def on_batch(self, batch, in_haste):
+        """Tests replace it, to see each batch before it is ingested."""
+
+    def begin_ingestion(self):
+        return DictIngestion(self)
+
+    def read_rows(self, slots, start):
+        wanted = set(slots)
+        rows = sorted(
+            (storage_key(slot, rkey), record + b"rot" if rkey in self.damaged else record)
+            for rkey, record in self.records.items()
+            if record and rkey[:BUCKET_BYTES] in self.live and (slot := slot_of_row(rkey)) in wanted
+        )
+
+        def runs():
+            if self.fail_walks:
+                raise RowsUnreadable
+            yield [row for row in rows if row[0] >= start]
+
+        self.walks += 1
+        return runs()
 
     def flush_taken(self):
         return True
@@ -305,11 +376,14 @@ class DictStore:
         def run() -> None:
             try:
                 result: T | BaseException = job()
-            except (OSError, RecordDamaged, ChangeRefused, OverLimit) as error:
+            except (OSError, RecordDamaged, ChangeRefused, OverLimit, RowsUnreadable) as error:
                 result = error
             then(result)
 
-        self.waiting.append((b"", run))
+        if job is bool or isinstance(getattr(getattr(job, "func", None), "__self__", None), BatchMaker | DictIngestion):
+            run()  # Rows in bulk need no call of `loaded`.
+        else:
+            self.waiting.append((b"", run))
 
     def end_turn(self) -> bool:
         """Work of a worker is done in a later turn."""

@@ -58,11 +58,11 @@ def test_status_names_new_weights_and_removed_members() -> None:
 
 def test_the_pace_of_copying_is_part_of_the_topology() -> None:
     node = FakeNode()
-    assert run(node, "STATUS")[b"copy_keys_per_s"] == 200_000
+    assert run(node, "STATUS")[b"copy_keys_per_s"] == 0
     run(node, "PACE", "5000")
     assert run(node, "STATUS")[b"copy_keys_per_s"] == 5_000
     run(node, "PACE", "0")
-    assert run(node, "STATUS")[b"copy_keys_per_s"] == 200_000
+    assert run(node, "STATUS")[b"copy_keys_per_s"] == 0
 
 
 def test_a_plan_changes_nothing() -> None:

@@ -6,7 +6,7 @@ from tests.storage.fakes import BUCKET, StoreMachine, chunk
 from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
-from ringwise.core.data.keys import BucketIncarnation, split_storage_key, storage_key
+from ringwise.core.data.keys import BucketIncarnation, is_page, split_storage_key, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
@@ -110,10 +110,14 @@ class Machine(StoreMachine):
         for layer in self.store.layers():
             if rkey in layer[slot]:
                 return layer[slot][rkey]
-        return self.medium.records.get(storage_key(slot, rkey), b"")
+        return self.store._ingested.get(slot, rkey) or self.medium.records.get(storage_key(slot, rkey), b"")
 
     def all_records(self) -> dict[bytes, bytes]:
         records = {split_storage_key(key)[1]: value for key, value in self.medium.records.items()}
+        for rows in (self.store._ingested._frozen, self.store._ingested.new):
+            records.update(
+                (split_storage_key(key)[1], value) for run in rows.runs() for key, value in run if not is_page(key)
+            )
         for layer in reversed(self.store.layers()):
             for table in filter(None, layer):
                 records.update(table)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.storage.fakes import ManualWorker, MemoryDisk, chunk, record
 from tests.storage.flushing import flush
+from tests.storage.ingesting import batches_of, ingest
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
@@ -165,9 +166,8 @@ def test_a_flush_during_the_read_of_a_range_hides_no_write(machine):
 
 def take(machine, records):
     """Returns the keys that the store refuses."""
-    keys = list(records)
-    rkeys = list(map(machine.bucket.row_key, keys))
-    return [keys[at] for at in machine.store.take(list(map(slot_of, keys)), rkeys, list(records.values()), False)]
+    others = ingest(machine.store, {machine.bucket.row_key(key): record for key, record in records.items()})
+    return [key for key in records if machine.bucket.row_key(key) in others]
 
 
 @pytest.mark.parametrize("engine", ["lsm", "btree"])
@@ -192,6 +192,18 @@ def test_a_taken_record_replaces_none_in_memory_or_on_the_disk(machine):
     model[b"written"] = machine.put(b"written", b"own")
     assert take(machine, dict.fromkeys(model, record(b"theirs"))) == list(model)
     assert {key: machine.get(key) for key in model} == model
+
+
+def test_the_rows_of_slots_are_read_in_order_also_with_long_keys(machine):
+    keys = [b"key%d" % number for number in range(40)] + [
+        b"{a}" + b"long" * 200 + b"%d" % number for number in range(9)
+    ]
+    model = {storage_key(slot_of(key), machine.bucket.row_key(key)): machine.put(key, b"v") for key in keys}
+    machine.flush()
+    slots, start = sorted({slot_of(key) for key in keys[::2]}), sorted(model)[10]
+    batches = batches_of(machine.store.read_rows(slots, start), rows_max=4)
+    wanted = [row for row in model.items() if int.from_bytes(row[0][:2]) in slots and row[0] >= start]
+    assert [row for batch in batches for row in zip(batch.keys, batch.records, strict=True)] == sorted(wanted)
 
 
 def test_flushes_of_slots_that_come_in_order_need_no_compaction(tmp_path):

@@ -14,6 +14,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, Branch
 from ringwise.core.data.keys import POSITION_BITS, is_btree_row, is_page
 from ringwise.core.local.lost_range import LostRange
+from ringwise.storage.bulk.wanted_rows import WantedRows
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import BlockDamaged, FlushFailed, ReadFailed
 from ringwise.storage.integrity.damage import Damage
@@ -167,6 +168,13 @@ class ModelEngine:
         self.check_blocks((start >> POSITION_BITS).to_bytes(2), end_key(upto))
         self.damage.check_walk(live, start, upto, wanted)
         return rows, upto
+
+    def read_run(self, wanted: WantedRows, start: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        self._check_reads()
+        run, upto = wanted.read_run(_Iterator(self._medium, wanted.end), start)
+        self.check_blocks(start, upto)
+        wanted.check(self.damage, start, upto)
+        return run, upto
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         keys = self._medium.sorted_keys()

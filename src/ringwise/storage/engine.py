@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Protocol, TypeVar
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.storage.bulk.wanted_rows import WantedRows
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.pages.reader import PageReader
@@ -131,6 +132,12 @@ class Engine(Protocol):
 
         Returns (position, row key) in ascending order, and the position below which the list is complete. Rows of one position
         are on one page. Called in a worker. Raises ReadFailed.
+        """
+
+    def read_run(self, wanted: WantedRows, start: bytes) -> tuple[Pairs, bytes]:
+        """Returns the next wanted records from a storage key on, as they are stored, and the key at which to go on.
+
+        Pages are left out, and a record that cannot be read may be b"". Called in a worker. Raises ReadFailed.
         """
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:

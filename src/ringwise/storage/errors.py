@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.local.interface import LogFailed
+from ringwise.core.local.interface import LogFailed, RowsUnreadable
 
 
 class StorageError(Exception):
@@ -91,7 +91,7 @@ class FlushFailed(StorageError):
         return any(word in str(self) for word in ("Corruption", "MDB_CORRUPTED", "MDB_PAGE_NOTFOUND"))
 
 
-class ReadFailed(StorageError):
+class ReadFailed(StorageError, RowsUnreadable):
     """The engine could not read a record: a block is damaged, or the disk does not answer."""
 
 

@@ -12,7 +12,7 @@ Invariants
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -31,6 +31,7 @@ from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
 from ringwise.core.local.interface import Backlog, LogFailed
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
+from ringwise.storage.bulk.ingestion import Ingestion, StorePort
 from ringwise.storage.disk import Disk, StartSync
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
@@ -56,6 +57,7 @@ from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 
 T = TypeVar("T")
 
+INGESTED_SHARE = 0.5  # Ingested rows are flushed at this share of the memtable's limit.
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
 REVISIONS_SHARE = 0.1  # of the memtable's size, for the revisions that all collections of a flush keep
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
@@ -240,6 +242,7 @@ class Store(Records, StoreLog):
         self.held.difference_update(prefixes)
         if self._is_purge_due:
             self._is_purge_due = bool(self.held)
+            self._ingested.drop(void_test(without(self._void, self.held)))
             self._purge = Purge(
                 self.layers,
                 self._cache,
@@ -337,6 +340,37 @@ class Store(Records, StoreLog):
             self.is_in_haste = in_haste
         return others
 
+    def begin_ingestion(self) -> Ingestion:
+        """Returns the ingestion for the batches of one sender."""
+        port = StorePort(self._next_position, lambda: self._reads.flushes, self._in_memory, self._note_ingested)
+        return Ingestion(self._engine, self._ingested, self._summaries, port)
+
+    def _next_position(self) -> int:
+        """Moves the log on, since its position names the next flush (S6) and its pages. Raises WritingEnded."""
+        return self._log.append([_NO_ROWS])
+
+    def _in_memory(self, slot: int, rkeys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Returns those rows of a slot of which memory knows anything, with their records if these can be read."""
+        found = self._cache.entries_among(slot, rkeys) | self._ingested.rows_among(slot, rkeys)
+        for table in filter(None, (layer[slot] for layer in self.layers())):
+            found.update(filter(table.__contains__, rkeys))
+        if self._lost:
+            found.update(rkey for rkey in rkeys if storage_key(slot, rkey) in self._lost)
+        return {rkey: self._peek(slot, rkey) for rkey in sorted(found)}
+
+    def _note_ingested(self, rkeys: Iterable[bytes], in_haste: bool) -> None:
+        """Notes that the engine will have rows which pass the cache by. It gets one row key for each slot and bucket."""
+        self._has_older = self._walks.on_disk = True
+        for rkey in rkeys:
+            self._evicted(rkey)
+        self.is_in_haste = in_haste
+        self._background_position = 0
+
+    @property
+    def ingested_share(self) -> float:
+        """Returns how full the memory for ingested rows is. At 1, they are flushed, and senders have to wait."""
+        return self._ingested.new.size_bytes / (INGESTED_SHARE * self._memtable_bytes_max)
+
     def put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Does the same for a caller that appends the records. Their flush leaves them out of the cache."""
         others = self._put_absent(slots, rkeys, records)
@@ -362,8 +396,8 @@ class Store(Records, StoreLog):
 
     def flush_taken(self) -> bool:
         """Returns whether all taken records are on the disk. If not, they are flushed soon."""
-        self._flush_due |= bool(self._taken_slots)
-        return not (self._taken_slots or (self._flush is not None and self._flush.uncached))
+        self._flush_due |= bool(self._taken_slots or self._ingested.new)
+        return not (self._taken_slots or self._ingested or (self._flush is not None and self._flush.uncached))
 
     @property
     def written(self) -> int:
@@ -373,7 +407,7 @@ class Store(Records, StoreLog):
     @property
     def memtable_bytes(self) -> int:
         """About the memory of the records that the next flush will write."""
-        return self._memtable_bytes + self._collection_bytes
+        return self._memtable_bytes + self._collection_bytes + self._ingested.new.size_bytes
 
     @property
     def flush_bytes(self) -> int:
@@ -531,7 +565,7 @@ class Store(Records, StoreLog):
         self._flush = self._frozen = None
         self._spare_tables = flush.emptied
         self._report_overload()
-        self.is_in_haste &= bool(self._taken_slots)
+        self.is_in_haste &= bool(self._taken_slots or self._ingested)
         self._walks.forget_indexes()
         return self._memtable_bytes >= self._memtable_bytes_max
 
@@ -555,6 +589,7 @@ class Store(Records, StoreLog):
         is_timed = self._has_timed_flushes and self._logged_records > 0
         due = (
             self._flush_due
+            or (self._ingested.new and (self._ingested.is_awaited or self.ingested_share >= 1))
             or (is_timed and self._clock_ms() >= self._frozen_ms + CHECKPOINT_MS * share)
             or self._logged_records >= REPLAY_RECORDS_MAX * share
             or self._collection_bytes >= self._memtable_bytes_max * share
@@ -628,8 +663,11 @@ class Store(Records, StoreLog):
             self.writes_pages,
             partial(self._shrink, int(self._memtable_bytes_max * REVISIONS_SHARE) // max(1, len(paged))),
         )
+        ingested = self._ingested.freeze()
+        pages.add_ingested(ingested.pages)
         self._flush = Flush(
             self._frozen,
+            ingested,
             summaries.runs,
             pages,
             self.position,
@@ -682,6 +720,7 @@ class Store(Records, StoreLog):
         self._log.cut(self._engine.position)
         self._checkpoints.end_flush()
         self._share_cache()
+        self._ingested.flushed()
 
     def _report_overload(self) -> None:
         """Changed pages count only if their flush is stuck: a collection that is kept whole may have that many for ever."""

@@ -48,14 +48,13 @@ def test_a_new_member_takes_its_share_with_the_data() -> None:
     check(cluster, 300)
 
 
-def test_a_new_member_takes_a_page_at_once_however_many_buckets_it_has(monkeypatch) -> None:
+def test_a_new_member_takes_a_page_at_once_however_many_buckets_it_has() -> None:
     cluster, batches = Cluster(config=FAST), []
     for number in range(1, 16):
         for key in (b"a", b"b", b"c", b"d", b"e"):
             put(cluster, view(cluster.nodes[0], str(number)), key, b"v")
     new = add(cluster)
-    take = new.store.take
-    monkeypatch.setattr(new.store, "take", lambda slots, *more: batches.append(len(slots)) or take(slots, *more))
+    new.store.on_batch = lambda batch, _: batches.append(len(batch.keys))
     settle(cluster)
     assert min(batches) >= 15 and sum(batches) == len(new.store.records)
 

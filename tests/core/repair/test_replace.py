@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 from tests.core.nodes import Cluster, Heard
@@ -11,6 +12,7 @@ from tests.core.outages import isolate, rejoin, settle
 from tests.core.outcomes import error
 from tests.core.replacing import FAST, LIVE, lose, write
 
+from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -412,7 +414,7 @@ def copy_ms(cluster, new, count, each_tick=lambda: None):
 
 @pytest.mark.parametrize("clients_at", [None, 0, 2], ids=["idle", "donor", "newcomer"])
 def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at):
-    cluster = Cluster(config=FAST)
+    cluster = Cluster(config=replace(FAST, frame_bytes_max=4_000))
     write(cluster, cluster.nodes[0], 2000)
     _, new = empty_third(cluster)
     reads, receivers = [], cluster.nodes[0]._receivers
@@ -421,10 +423,10 @@ def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at
 
     def serve_a_client():
         if clients_at is not None:
-            cluster.nodes[clients_at]._shared.requests += 10
+            cluster.nodes[clients_at]._shared.requests += 100
 
     took_ms = copy_ms(cluster, new, 2000, serve_a_client)
-    assert took_ms <= 60 if clients_at is None else took_ms >= 70
+    assert took_ms <= 30 if clients_at is None else took_ms >= 60
     assert not reads
 
 
@@ -432,8 +434,8 @@ def test_a_look_at_the_status_between_two_pages_is_no_load():
     cluster = Cluster(config=replace(FAST, bootstrap_keys_per_s=100))
     write(cluster, cluster.nodes[0], 60)
     _, new = empty_third(cluster)
-    hastes, take = [], new.store.take
-    new.store.take = lambda *page: hastes.append(page[-1]) or take(*page)
+    hastes = []
+    new.store.on_batch = lambda _, in_haste: hastes.append(in_haste)
 
     def look():
         new._shared.requests += cluster.now_ms % 30 == 0
@@ -442,12 +444,15 @@ def test_a_look_at_the_status_between_two_pages_is_no_load():
     assert new._shared.requests > 10 and all(hastes[2:]) and hastes[2:]
 
 
-def test_a_donor_of_the_version_before_sends_no_records_in_bulk(monkeypatch):
-    cluster = Cluster(config=FAST)
+def test_donors_of_the_release_before_are_asked_for_pages_of_records(monkeypatch):
+    cluster, heard = Cluster(config=replace(FAST, frame_bytes_max=4_000)), Heard()
     write(cluster, cluster.nodes[0], 700)
+    cluster.nodes[0].put(b"key-1", bytes(20_000), QUORUM, heard, 0)
+    cluster.run()
     _, new = empty_third(cluster)
-    reply = messages.DigestsReply
-    monkeypatch.setattr("ringwise.core.repair.hash_responder.DigestsReply", lambda *fields, **_: reply(*fields[:5]))
+    monkeypatch.setattr("ringwise.core.repair.donor.Format", SimpleNamespace(BULK_ROWS=FORMAT + 1))
+    for node in cluster.nodes:
+        del node._receivers[messages.GetRows]
     fill(cluster, new)
     assert same_everywhere(cluster, 700)
 
@@ -472,8 +477,8 @@ def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():
 
 def listed_by(node):
     """The number of keys in each page that the node sends from now on."""
-    counts, send = [], node.bootstrap.responder._send_page
-    node.bootstrap.responder._send_page = lambda *page: (counts.append(len(page[2])), send(*page))
+    counts, send = [], node.row_sender._send
+    node.row_sender._send = lambda *batch: (counts.append(len(batch[-1].keys)), send(*batch))
     return counts
 
 
@@ -488,7 +493,7 @@ def test_a_second_donor_lists_only_the_slots_that_differ_and_its_records_merge(h
         states.append(DotSource(b"other%d" % number, b"inc1").put(old, b"sibling", versions.max_stamp(old) + 1))
         store.put(slot_of(b"key-1"), rkey, old[:8], states[-1])
         if has_cache:
-            node.bootstrap.responder._live = {LIVE.prefix, BucketIncarnation(20, first_incarnation("memory")).prefix}
+            node.repair.responder._live = {LIVE.prefix, BucketIncarnation(20, first_incarnation("memory")).prefix}
     pages = [listed_by(node) for node in cluster.nodes[:2]]
     fill(cluster, new)
     assert cluster.stores[2].records[rkey] == versions.merge(*states)
@@ -516,7 +521,7 @@ def test_the_copying_waits_for_a_flush_before_clients_have_to():
     fill(cluster, new)
 
 
-def test_all_donors_give_a_window_of_slots_before_the_next_one_begins():
+def test_all_donors_give_a_round_of_slots_before_a_flush():
     cluster = Cluster(config=replace(FAST, memtable_bytes=30_000))
     write(cluster, cluster.nodes[0], 400)
     for store, is_even in zip(cluster.stores, (True, False), strict=False):
@@ -525,19 +530,17 @@ def test_all_donors_give_a_window_of_slots_before_the_next_one_begins():
                 store.put(slot_of_row(rkey), rkey, record[:8], b"")
     _, new = empty_third(cluster)
     store, flushes = cluster.stores[2], [[]]
-    take = store.take
 
-    def noting(slots, *rest):
-        flushes[-1] += slots
-        store.pressure = len(flushes[-1]) / 100
-        return take(slots, *rest)
+    def noting(batch, _in_haste):
+        flushes[-1] += [key[:2] for key in batch.keys]
+        store.ingested_share = min(0.99, len(flushes[-1]) / 100)
 
     def flush_taken():
-        store.pressure = 0.0
+        store.ingested_share = 0.0
         flushes.append([])
         return True
 
-    store.take, store.flush_taken = noting, flush_taken
+    store.on_batch, store.flush_taken = noting, flush_taken
     fill(cluster, new)
     flushes = list(filter(None, flushes))
     assert new.bootstrap.received == 400 and len(flushes) > 2
@@ -549,6 +552,14 @@ def test_the_limit_of_keys_a_second_holds_in_bulk():
     write(cluster, cluster.nodes[0], 1000)
     _, new = empty_third(cluster)
     assert 800 <= copy_ms(cluster, new, 1000) <= 1200
+
+
+def test_the_limit_of_bytes_a_second_holds_in_bulk():
+    cluster = Cluster(config=replace(FAST, bootstrap_bytes_per_s=50_000, frame_bytes_max=1_000))
+    write(cluster, cluster.nodes[0], 500)
+    _, new = empty_third(cluster)
+    took_ms = copy_ms(cluster, new, 500)
+    assert 0.8 <= took_ms / 1000 * 50_000 / sum(each.sent_bytes for each in new.bootstrap.donors.values()) <= 1.2
 
 
 def test_a_slow_machine_does_not_make_the_pauses_long():
@@ -634,19 +645,16 @@ def test_a_lost_member_that_came_back_keeps_its_place_while_it_is_up() -> None:
 def test_a_page_that_meets_a_full_disk_is_fetched_again() -> None:
     cluster = Cluster(config=FAST)
     write(cluster, cluster.nodes[0], 200)
-    _, new = empty_third(cluster)
+    empty_third(cluster)
     for node in cluster.nodes:
         node.repair._timer.call = lambda: SOON
     store, met = cluster.stores[2], set()
-    take = store.take
 
-    def fail_once_for_each_donor(slots, *rest):
-        donor = next(each for each in new.bootstrap.donors.values() if each.has_work)
-        store.failed = donor not in met
-        met.add(donor)
-        return list(range(len(slots))) if store.failed else take(slots, *rest)
+    def fail_once_for_each_slot(batch, _in_haste):
+        store.failed = batch.keys[0][:2] not in met
+        met.add(batch.keys[0][:2])
 
-    store.take = fail_once_for_each_donor
+    store.on_batch = fail_once_for_each_slot
     while not ends(cluster, 20):
         store.failed = False
     assert met and same_everywhere(cluster, 200)
@@ -660,6 +668,6 @@ def test_a_collection_with_missing_changes_is_copied_through_the_log() -> None:
     for store in cluster.stores:
         store.put(slot_of(b"k"), rkey, b"", record)
     _, new = empty_third(cluster)
-    cluster.stores[2].take = lambda *_: pytest.fail("it would be in no log")
     fill(cluster, new)
+    assert any(rkey in chunk for chunk in cluster.stores[2].log)
     assert new.bootstrap.received == 1 and cluster.stores[2].records[rkey][:8] == record[:8]

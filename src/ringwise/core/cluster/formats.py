@@ -24,6 +24,7 @@ class Format(IntEnum):
     AMENDED_COPIES = (
         17  # 0.9.0: the owners amend a large copy whose source has changed, instead of taking it anew (V11)
     )
+    BULK_ROWS = 17  # 0.9.0: a donor sends the rows of its slots as they are stored (T4)
     NAMED_SLOTS = 17  # 0.9.0: members tell each other which slots their maps for cluster clients give them (R9)
     PART_HASHES = 17  # 0.9.0: owners compare the parts of a large Merkle leaf by their hashes (R5)
 

@@ -5,7 +5,7 @@ from operator import itemgetter
 
 from xxhash import xxh3_64_digest
 
-from ringwise.core.data.record import CHECKSUM, COUNT_AT, DOT_AT, FORM_AT, PLAIN, STAMP_AT
+from ringwise.core.data.record import CHECKSUM, COUNT_AT, DOT_AT, FORM_AT, GENERAL, PLAIN, STAMP_AT
 
 _Part = Callable[[bytes], bytes]
 _checksum: _Part = itemgetter(CHECKSUM)
@@ -13,10 +13,16 @@ _body: _Part = itemgetter(slice(FORM_AT, None))
 _form: _Part = itemgetter(slice(FORM_AT, COUNT_AT))
 _stamp: _Part = itemgetter(slice(STAMP_AT, DOT_AT))
 _ONLY_PLAIN = frozenset([bytes([PLAIN])])
+_PLAIN_OR_GENERAL = frozenset([bytes([PLAIN]), bytes([GENERAL])])
 
 
 def are_plain(records: Sequence[bytes]) -> bool:
     return _ONLY_PLAIN.issuperset(map(_form, records))
+
+
+def are_simple(records: Sequence[bytes]) -> bool:
+    """Returns whether all records are plain or general. Both forms have the same kind of checksum."""
+    return _PLAIN_OR_GENERAL.issuperset(map(_form, records))
 
 
 def have_own_checksums(plain: Sequence[bytes]) -> bool:

@@ -5,8 +5,8 @@ Reads from memory return at once. Whatever needs the disk calls back in a later 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -15,6 +15,7 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging.field_times import Expired
 from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.row_batch import RowBatch, Run
 from ringwise.core.local.counts import Counts
 from ringwise.core.local.lost_range import Losses
 
@@ -95,8 +96,57 @@ class HashTrees(Protocol):
     def leaves_of(self, slot: int) -> list[int]: ...
 
 
+class RowsUnreadable(Exception):
+    """The disk has not given the rows that a reader has asked for (S4)."""
+
+
 class LogFailed(Exception):
     """An append to the commit log has failed (S3)."""
+
+
+class Ingested(NamedTuple):
+    """Tells what has become of the rows of a batch. Those that equal the store's own records are not mentioned."""
+
+    rows: int  # So many rows were new, and are stored now.
+    size_bytes: int  # Their records have this size.
+    stamps: list[int]  # These are their stamps above the given one, ascending. The node's clock has to follow them.
+    others: dict[
+        bytes, bytes
+    ]  # The caller has to merge these records, by row key, or to read those that are only a checksum.
+
+
+class Ingestion(Protocol):
+    """Stores the batches of one sender, past the log and the memtable (storage/bulk/ingestion.py).
+
+    Reads find the rows at once, but a crash loses them until `Store.flush_taken` is true. So until then, the node must not
+    count as one that has these rows.
+    """
+
+    @property
+    def staged_roots(self) -> Mapping[int, int]:
+        """Returns, by slot, what the collections that are still to be taken would add to the Merkle roots."""
+
+    def prepare(self, batch: RowBatch, known_stamp: int) -> Callable[[], Any]:
+        """Returns work for a worker, which checks the batch and sums it up. That raises RecordDamaged for a malformed batch.
+
+        This method raises LogFailed.
+        """
+
+    def commit(self, prepared: Any, in_haste: bool) -> Ingested | None:
+        """Stores the result of that work. Returns None if it is outdated, so that the batch has to be prepared again.
+
+        With `in_haste`, no client waits for this node, so its flushes need no pauses.
+        """
+
+    @property
+    def has_collections(self) -> bool:
+        """Returns whether `take_collections` has more to give, now or after a flush."""
+
+    def take_collections(self, limit: int) -> dict[bytes, bytes]:
+        """Returns, by row key, large collections whose pages are on the disk by now. They are staged states (S10).
+
+        The caller stores each one as a record. The pages of one that it does not store are freed.
+        """
 
 
 class Store(Protocol):
@@ -182,6 +232,20 @@ class Store(Protocol):
         no `append`, and a crash loses them until `flush_taken` is true (T4). Either all or none are of `memory` buckets.
 
         `in_haste`: no client waits for this node, so its flushes need no pauses.
+        """
+
+    def begin_ingestion(self) -> Ingestion:
+        """Returns the ingestion for the batches of one sender. It needs `writes_pages`."""
+
+    @property
+    def ingested_share(self) -> float:
+        """Returns how full the memory for ingested rows is. At 1, they are flushed, and senders have to wait."""
+
+    def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
+        """Returns the records of all buckets in these ascending slots, from a storage key on, for a `BatchMaker`.
+
+        Each record is at least as new as it is now. Only a worker may advance the result, which raises RowsUnreadable if the
+        disk fails. None means that the caller has to ask again later.
         """
 
     def stage(

@@ -25,6 +25,7 @@ from ringwise.core.data.collections.amending import Amendment
 from ringwise.core.data.collections.building import Part
 from ringwise.core.data.merging.versions import Write as WriteSpec
 from ringwise.core.data.record import bytes_header, encoded
+from ringwise.core.data.row_batch import RowBatch
 from ringwise.wire.frame import LargeFrame, frame
 
 NodeId: TypeAlias = bytes
@@ -355,6 +356,23 @@ class DigestsReply(Answer, frozen=True, tag=13):
         """Digests by row key."""
         at = range(0, len(self.digests), DIGEST_BYTES)
         return {rkey: self.digests[i : i + DIGEST_BYTES] for rkey, i in zip(self.rkeys, at, strict=True)}
+
+
+class GetRows(_Request, frozen=True, tag=260):
+    """Asks for the next batch of the rows of some slots, from a storage key on (core/repair/row_sender.py)."""
+
+    slots: list[int]
+    start: bytes
+    ticket: int  # It is that of the last answer, or 0.
+    rows_max: int
+    bytes_max: int
+
+
+class RowsReply(Answer, frozen=True, tag=261):
+    refused: int
+    batch: RowBatch
+    ticket: int  # It is 0 after the last batch.
+    requests: int  # It grows while the sender serves clients.
 
 
 class Gossip(_Message, frozen=True, tag=14):

@@ -2,169 +2,50 @@
 
 A newcomer, a member that gets more slots, and an empty node in the place of a lost one all do the same:
 
-    for each window of slots (copy_window.py), with one donor after another: range_sync.py ─▶ fetch the keys that are left
+    for each round of slots, one donor after another gives its rows (donor.py)
     enough donors are done, and everything is on this node's disk ─▶ scheduler.py proposes that this node answers reads
 
 Why no write is lost
 * The donor is the owner that leaves the slot. If it is down, or cannot read some records, a majority of the owners takes its
   place: together they have every write that a majority acknowledged.
 * A donor answers only under an epoch in which this node gets the writes, too. From then on, it refuses writes of earlier epochs
-  (T5). So its list has everything that it acknowledged without this node.
-* Copied records are in no log. A crash loses those that are not flushed, and this node counts for nothing until all are.
+  (T5). So its rows have everything that it acknowledged without this node.
+* Ingested rows are in no log. A crash loses those that are not flushed, and this node counts for nothing until all are.
 
 This node sends no records: anti-entropy repairs the donors (R5).
 
-Limits: one page or one batch at a time. If one of the two nodes has served clients since the last page, pages are small, and the
-node pauses after each: requests come first (pauses.py). The topology document limits the keys a second, which an operator can
-change meanwhile, or else `bootstrap_keys_per_s`. The progress is not on disk: after a restart, the node lists its keys again.
+The slots of the donors lie between one another. So the node copies in *rounds* of consecutive slots, and flushes between two
+rounds. Otherwise its SSTables would overlap, and the engine would have to merge them.
+
+One batch is under way at a time, and requests come first (pauses.py). The progress is not on disk. After a restart, the node
+leaves out the slots whose Merkle roots equal the donor's.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
-from functools import partial
 from itertools import compress
 from math import inf
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.record import CHECKSUM
 from ringwise.core.jobs.job import never
-from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.repair.comparison import DifferingKey
-from ringwise.core.repair.copy_window import CopyWindow
+from ringwise.core.repair.donor import RETRY_MS, CopyContext, Donor
 from ringwise.core.repair.hash_responder import HashResponder
-from ringwise.core.repair.intake import Intake
 from ringwise.core.repair.pauses import Pace
-from ringwise.core.repair.range_sync import RangeSync
-from ringwise.core.repair.ranges import Range
-from ringwise.core.repair.sync_peer import SyncPeer, cannot_copy
 from ringwise.core.timers import SOON
 from ringwise.core.transfer.catch_up import CatchUp
 
-FAILED_MAX = 4_000  # keys that wait for another try
-RETRY_MS = 500.0
-TRIES_MAX = 20  # for a record that the donor cannot read; after that, it is left to the other donors, and reported
-SKIP_DOUBLINGS_MAX = 14  # 2^14 slots are all there are
-
-
-class Donor(NodeProtocol):
-    """Another owner, and the progress of the copy from it."""
-
-    def __init__(self, shared: SharedState, bootstrap: Bootstrap, peer: NodeId) -> None:
-        super().__init__(shared)
-        self.peer, self._bootstrap = peer, bootstrap
-        self.gives: list[Replicas] = []  # the sets of nodes whose slots it is to give
-        self.slots = 0
-        self._wanted = bytearray(ALL_SLOTS)  # by slot: 1 if it is to give it
-        self._position = 0  # the keys before it are listed
-        self.keys = 0  # listed
-        self.received = 0
-        self.unreadable = 0
-        self._list_tries = 0  # of the next page
-        self._skips = 0  # of unreadable places, one after another
-        self._differing: deque[DifferingKey] = deque()  # listed, and still to be fetched
-        self._failed: list[DifferingKey] = []  # the same, after a pause
-        self._tries: dict[bytes, int] = {}  # of these, by row key
-
-    def add(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """It is to give these slots, too."""
-        self.gives.append(replicas)
-        self.slots += len(slots)
-        for slot in slots:
-            self._wanted[slot] = 1
-        self._position = 0
-
-    @property
-    def next_slot(self) -> int:
-        """The first one that is still to be listed, or ALL_SLOTS."""
-        slot = self._wanted.find(1, self._position >> POSITION_BITS)
-        return ALL_SLOTS if slot < 0 else slot
-
-    @property
-    def left(self) -> int:
-        """Slots that are still to be listed."""
-        return self._wanted.count(1, self._position >> POSITION_BITS)
-
-    @property
-    def done(self) -> bool:
-        return self.next_slot == ALL_SLOTS and not self.has_work
-
-    @property
-    def has_work(self) -> bool:
-        """In the present window."""
-        return bool(self.next_slot < self._bootstrap.window.end or self._differing or self._failed)
-
-    @property
-    def share(self) -> float:
-        """The progress, from 0 to 1."""
-        return 1.0 if self.done else 0.95 * (1 - min(self.left, self.slots) / max(1, self.slots))
-
-    def copy_window(self) -> None:
-        """Copies its slots of the present window. If that fails, it returns after a pause, and the next call goes on."""
-        bootstrap, job = self._bootstrap, self._bootstrap.job
-        try:
-            obstacle = partial(cannot_copy, self._shared, self.peer)
-            remote = SyncPeer(self._shared, job, self.peer, obstacle, bootstrap.responder.tally)
-            intake = Intake(self._shared, job, bootstrap.catch_up, self.peer, self._count, is_new_owner=True)
-            sync = RangeSync(remote, bootstrap.responder, intake, bootstrap.pace)
-            start = max(self._position, self.next_slot << POSITION_BITS)
-            keys = Range(start, bootstrap.window.end << POSITION_BITS, bytes(self._wanted))
-            for found in sync.of_new_slots(keys) if keys else ():
-                self._position, self._list_tries, self._skips = found.upto, 0, 0
-                self.keys += found.listed
-                self._differing += found.differing
-                self._fetch(sync, FAILED_MAX)
-            self._fetch(sync, 0)
-        except RemoteFailed as failure:
-            if failure.refusal == messages.DAMAGED:
-                self._list_tries += 1
-                if self._list_tries >= (1 if self._skips else TRIES_MAX):
-                    self._skip()
-            if self._peers.is_up(self.peer):
-                job.sleep(RETRY_MS)
-
-    def _fetch(self, sync: RangeSync, failed_max: int) -> None:
-        """Fetches the differing keys, until no more than so many wait for another try."""
-        pace = self._bootstrap.pace
-        while self._differing or len(self._failed) > failed_max:
-            if not self._differing:  # the donor repairs a damaged record by itself if it can (S4)
-                sync.remote.wait_for_link(self._now.now_ms + RETRY_MS)
-                self._differing, self._failed = deque(self._failed), []
-            asked_ms = sync.wait_for_room()
-            batch = sync.next_batch(self._differing)
-            failed = {each.rkey for each in sync.fetch(batch) if each.state is None}
-            sync.remote.check()  # a full disk may get room again (S3), so this try does not count
-            pace.pay(self.peer, "batch", len(batch), asked_ms)
-            for key in batch:
-                self._differing.popleft()
-                tries = self._tries.pop(key.rkey, 0)
-                if key.rkey in failed and tries < TRIES_MAX:
-                    self._tries[key.rkey] = tries + 1
-                    self._failed.append(key)
-                elif key.rkey in failed:
-                    self._report_unreadable()
-
-    def _skip(self) -> None:
-        """Leaves a place that a disk does not give back to the other donors. Each time, twice as many slots are left out."""
-        self._position = self.next_slot + (1 << self._skips) << POSITION_BITS
-        self._list_tries, self._skips = 0, min(self._skips + 1, SKIP_DOUBLINGS_MAX)
-        self._report_unreadable()
-
-    def _report_unreadable(self) -> None:
-        self.unreadable += 1
-        self._bootstrap.report_unreadable()
-
-    def _count(self, keys: int, size_bytes: int) -> None:
-        self.received += keys
-        self._bootstrap.received += keys
-        self._bootstrap.received_bytes += size_bytes
-        self._bootstrap.window.count(keys, size_bytes)
+ROUND_SLOTS_FIRST = 32
+ROUND_SLOTS_MAX = 4_096
+ROUND_GROWTH_MAX = 16  # A round has at most so many times the slots of the one before, because few keys tell little.
+ROUNDS_IN_MEMTABLE = 16  # A round should bring one of so many parts of the memtable's limit.
+FLUSHED_FROM = 0.7  # With such an `ingested_share`, the next round might not fit, so a flush comes first.
+COLLECTIONS_AT_ONCE = 16  # To store so many takes the event loop one or two milliseconds.
 
 
 class Bootstrap(NodeProtocol):
@@ -172,13 +53,9 @@ class Bootstrap(NodeProtocol):
 
     def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp) -> None:
         super().__init__(shared)
-        self.responder = responder
-        self.catch_up = catch_up
         self.donors: dict[NodeId, Donor] = {}
-        self.window = CopyWindow(self._store, self._config.memtable_bytes)
         self.received = 0  # keys, since the start of the node
         self.received_bytes = 0  # of records
-        self.pace = Pace(shared, self._keys_per_s)
         self.unreadable = 0
         self._epoch = 0  # of `_slots`
         self._slots: dict[Replicas, list[int]] = {}  # to be copied
@@ -189,6 +66,8 @@ class Bootstrap(NodeProtocol):
         # Its records are of slots that move, of which nothing is collected (T4).
         self.job = shared.jobs.plan(self._plan, holds_records=never)
         self.timer = self.job.timer
+        pace = Pace(shared, self._keys_per_s)
+        self._context = CopyContext(self.job, responder, catch_up, pace, self._count, self._report_unreadable)
 
     def _keys_per_s(self) -> int:
         document = self._topology.document
@@ -237,7 +116,11 @@ class Bootstrap(NodeProtocol):
         unreachable = [peer for peer, donor in self.donors.items() if not (self._peers.is_up(peer) or donor.done)]
         return unreachable if unreachable and self.active and not self._has_enough() else []
 
-    def report_unreadable(self) -> None:
+    def _count(self, keys: int, size_bytes: int) -> None:
+        self.received += keys
+        self.received_bytes += size_bytes
+
+    def _report_unreadable(self) -> None:
         self.unreadable += 1
         self._conditions.set(
             "fill_unreadable",
@@ -273,23 +156,59 @@ class Bootstrap(NodeProtocol):
 
     def _copy(self) -> None:
         self.donors, self._synced_from = {}, None
-        self.window = CopyWindow(self._store, self._config.memtable_bytes)
+        round_slots = ROUND_SLOTS_FIRST
         while not self._has_enough():
             for replicas, slots in self.slots.items():
                 self._choose_donors(replicas, slots)
-            left = [each for peer, each in self.donors.items() if not each.done and self._peers.is_up(peer)]
-            if left and not any(each.has_work for each in left):
-                self.window.move(min(each.next_slot for each in left))
-            if donor := next((each for each in left if each.has_work), None):
-                donor.copy_window()
-            else:  # it waits for a flush, or for a donor
-                self.job.pause(SOON if left and not self._store.failed else self._now.now_ms + RETRY_MS)
+            donors = [
+                each for peer, each in self.donors.items() if each.has_work(ALL_SLOTS) and self._peers.is_up(peer)
+            ]
+            if donors and self._store.ingested_share < FLUSHED_FROM:
+                round_slots = self._copy_round(donors, round_slots)
+            elif not self._store_collections():
+                self._store.flush_taken()
+                waits_for_flush = donors or any(each.ingestion.has_collections for each in self.donors.values())
+                self.job.pause(SOON if waits_for_flush and not self._store.failed else self._now.now_ms + RETRY_MS)
         while self._journal.entries or self._store.failed:
             self.job.pause(self._now.now_ms + RETRY_MS if self._store.failed else SOON)
         position = self._store.position
         while not self._store.flush_taken():
             self.job.pause(self._now.now_ms + RETRY_MS if self._store.failed else SOON)
         self._synced_from = position
+
+    def _copy_round(self, donors: Sequence[Donor], slots: int) -> int:
+        """Copies so many consecutive slots from these donors, and returns the number for the next round."""
+        end_slot = min(ALL_SLOTS, min(each.next_slot for each in donors) + slots)
+        before_bytes = sum(each.sent_bytes for each in donors)
+        for donor in donors:
+            if donor.has_work(end_slot):
+                donor.copy_slots(end_slot, self._staged_roots(), self._store_collections)
+        size_bytes = sum(each.sent_bytes for each in donors) - before_bytes
+        growth = min(ROUND_GROWTH_MAX, self._config.memtable_bytes / ROUNDS_IN_MEMTABLE / max(1, size_bytes))
+        return max(1, min(ROUND_SLOTS_MAX, int(slots * growth)))
+
+    def _staged_roots(self) -> dict[int, int]:
+        """Returns, by slot, what the staged collections of all donors will add to the Merkle roots."""
+        roots: dict[int, int] = {}
+        for donor in self.donors.values():
+            for slot, root in donor.ingestion.staged_roots.items():
+                roots[slot] = roots.get(slot, 0) ^ root
+        return roots
+
+    def _store_collections(self) -> bool:
+        """Stores the large collections whose pages are on the disk by now, and returns whether there were any.
+
+        Other donors may have left out a slot because of such a collection. So if it cannot be stored, all of them are asked.
+        """
+        has_stored = False
+        for donor in self.donors.values():
+            while not self._store.failed and (staged := donor.ingestion.take_collections(COLLECTIONS_AT_ONCE)):
+                has_stored = True
+                for row_key, record in donor.store_collections(staged).items():
+                    for each in self.donors.values():
+                        each.fetch_later(row_key, record[CHECKSUM])
+                donor.let_requests_pass()
+        return has_stored
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
         """The owner that leaves gives the slots. If it is down, or cannot read all of them, the others do."""
@@ -302,7 +221,7 @@ class Bootstrap(NodeProtocol):
                 continue
             donor = self.donors.get(peer)
             if donor is None:
-                donor = self.donors[peer] = Donor(self._shared, self, peer)
+                donor = self.donors[peer] = Donor(self._shared, self._context, peer)
             if replicas not in donor.gives:
                 donor.add(replicas, slots)
 

@@ -57,7 +57,6 @@ class Comparison(NodeProtocol):
     def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
         super().__init__(remote.shared)
         self.remote, self._job, self._responder = remote, remote.job, responder
-        self.peer_requests = 0  # as in its last page
 
     def pages(self, keys: Range, caches: bool = False) -> Iterator[Finding]:
         """Yields a finding for each page. With `caches`, it compares only the rows of `memory` buckets (S7)."""
@@ -104,7 +103,7 @@ class Comparison(NodeProtocol):
         rows, upto = self._job.list_rows(partial(list_own, start, end, limit, wanted))
         upto = end if rows is None else upto
         page = self.remote.page(start, upto, limit, wanted, caches=caches)
-        own, theirs, upto, self.peer_requests = dict(rows or ()), page.by_row(), min(upto, page.end), page.requests
+        own, theirs, upto = dict(rows or ()), page.by_row(), min(upto, page.end)
         differing = []
         for rkey in sorted({rkey for rkey, _ in own.items() ^ theirs.items()}):
             key = DifferingKey(slot_of_row(rkey), rkey, own.get(rkey, b""), theirs.get(rkey, b""), self._now.now_ms)

@@ -2,10 +2,9 @@
 
 A record whose key is surely absent here is stored as it is, together with the others of its page. Any other one is joined with
 this node's own (V1), which may have to be loaded first. A stub stands for a large collection, of which catch_up.py brings what
-this node lacks (V4). A head has a whole collection for a node without the key, and else counts as a stub.
+this node lacks (V4). A head or a staged state has a whole collection for a node without the key, and else counts as a stub.
 
-Invariant: an owner logs all that it stores, because it acknowledges a write that it has already without logging it again. Only a
-new owner bypasses the log, and it counts for nothing until it has flushed (T4).
+Invariant: all that is stored here is logged, because an owner acknowledges a write that it has already without logging it again.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import compress, groupby
-from math import inf
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -27,7 +25,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.plain_records import are_plain, greatest_stamp
-from ringwise.core.data.record import CHECKSUM, is_intact, is_ordinary_state, size_of
+from ringwise.core.data.record import CHECKSUM, Indexed, is_intact, is_ordinary_state, size_of
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
 from ringwise.core.jobs.job import Job
@@ -71,7 +69,7 @@ class Intake(NodeProtocol):
         self.gained = 0  # such records so far
         self.joins = 0  # with a record of this node, so far
 
-    def store_page(self, page: dict[bytes, bytes], old: float = inf, in_haste: bool = False) -> list[bytes]:
+    def store_page(self, page: dict[bytes, bytes], old: float) -> list[bytes]:
         """Takes the intact records of a page whose stamps are below `old`. Returns the row keys for which that has failed."""
         others: list[bytes] = []
         for rkeys in self._batches(page):
@@ -87,32 +85,25 @@ class Intake(NodeProtocol):
                 records = list(map(page.__getitem__, rkeys))
             if rkeys:
                 slots = [slot for _, some in groupby(rkeys, _prefix_of) for slot in slots_of_rows(list(some))]
-                others += self._store_rows(Chunk(slots, rkeys, [b""] * len(rkeys), records), in_haste)
+                others += self._store_rows(Chunk(slots, rkeys, [b""] * len(rkeys), records))
         return [each.rkey for each in self.merge({rkey: page[rkey] for rkey in others}) if each.state is None]
 
     def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
-        """Returns the wanted row keys, in the groups that the store takes at once.
-
-        An owner logs them, and a chunk of the log has one incarnation. A new owner only keeps `memory` buckets apart.
-        """
+        """Returns the wanted row keys by their incarnations, because a chunk of the log has only one."""
         batches: dict[bytes, list[bytes]] = {}
         for prefix, rkeys in groupby(page, _prefix_of):
-            is_cache = is_memory_row(prefix)
-            if prefix in self._live and (self.is_new_owner or not is_cache):  # S7: owners evict different keys
-                batches.setdefault(b"" if self.is_new_owner and not is_cache else prefix, []).extend(rkeys)
+            if prefix in self._live and not is_memory_row(prefix):  # S7: owners evict different keys
+                batches.setdefault(prefix, []).extend(rkeys)
         return list(batches.values())
 
-    def _store_rows(self, rows: Chunk, in_haste: bool) -> list[bytes]:
+    def _store_rows(self, rows: Chunk) -> list[bytes]:
         """Offers a batch of simple rows to the store, and returns the row keys of those that it does not take."""
-        if self.is_new_owner:
-            refused = self._store.take(rows.slots, rows.rkeys, rows.records, in_haste)
-        else:
-            if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
-                self._shared.synced_log.note()
-            if self._store.find(rows.slots[0], rows.rkeys[0]):  # then it probably has most of these keys
-                self._note_bases(rows)
-            encoded = encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records)
-            refused = self._shared.incoming.store_successors(rows, encoded, only_absent=not any(rows.bases))
+        if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
+            self._shared.synced_log.note()
+        if self._store.find(rows.slots[0], rows.rkeys[0]):  # then it probably has most of these keys
+            self._note_bases(rows)
+        encoded = encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records)
+        refused = self._shared.incoming.store_successors(rows, encoded, only_absent=not any(rows.bases))
         size_bytes = sum(map(len, rows.records)) - sum(len(rows.records[at]) for at in refused)
         self._note_gain(len(rows.rkeys) - len(refused), size_bytes)
         return [rows.rkeys[at] for at in refused]
@@ -158,7 +149,10 @@ class Intake(NodeProtocol):
             self._clock.follow(versions.max_stamp(state), self._now.wall_ms)
             log_as_head = partial(self._journal.store, chunk=encode_chunk([slot], [rkey], [b""], [record]))
             self._shared.incoming.store(slot, rkey, b"", state, successor, log_as_head)
-        elif is_stub(record) or is_head(record):
+        elif isinstance(record, Indexed) and local[CHECKSUM] in (b"", record[CHECKSUM]):
+            self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
+            state = local or self._shared.incoming.store(slot, rkey, b"", record, successor)
+        elif is_stub(record) or is_head(record) or isinstance(record, Indexed):
             state = wait(partial(self._catch_up.bring, self._peer, slot, rkey))
         elif self._catch_up.is_long_join(rkey, local, record):
             state = wait(partial(self._catch_up.join, slot, rkey, record))

@@ -3,14 +3,17 @@
 from collections.abc import Callable
 from math import inf
 
+from ringwise.core.config import NO_LIMIT
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 
 PAUSE_SHARE = 0.5  # of the time that an answer took
 BUSY_SHARE = 4.0  # of the time that it took longer than the fastest one
 PAUSE_MS_MAX = 50.0  # many times the work of an answer: one that takes far longer has waited for a busy machine
-IDLE_REQUESTS = 2  # during a page: somebody looks at the status
-IDLE_REQUESTS_PER_S = 50  # more, while it is the turn of other peers
-AHEAD_MS = 20.0  # of the limit on the keys a second, because a pause ends some milliseconds late
+IDLE_REQUESTS = 2  # So many are no load: somebody looks at the status.
+IDLE_REQUESTS_PER_S = 50.0
+BUSY_REQUESTS_PER_S = 8_000.0  # From this load on, a copy has the longest pauses.
+LOAD_MS = 50.0  # The load is measured over at least this time.
+AHEAD_MS = 20.0  # A copy may be so far ahead of its limits, because a pause ends some milliseconds late.
 
 
 class Pauses:
@@ -29,27 +32,55 @@ class Pauses:
 
 
 class Pace(NodeProtocol):
-    """Says when a copy may ask for its next page. It keeps a limit on the keys a second, and pauses while there are clients."""
+    """Says when a copy may ask its next question. The copy gets a share of the time, which shrinks with the load of clients.
+
+    It also keeps the limit on the bytes a second, and that on the keys a second if there is one.
+    """
 
     def __init__(self, shared: SharedState, keys_per_s: Callable[[], int]) -> None:
+        """`keys_per_s` returns 0 if there is no such limit."""
         super().__init__(shared)
-        self.keys_per_s = keys_per_s
-        self.due_ms = 0.0
-        self.has_clients = True  # one of the two nodes, during the last page
-        self._paid_until_ms = 0.0  # when the keys so far are within the limit
-        self._requests: dict[bytes, tuple[int, float]] = {}  # by peer: those of both nodes at its last page, and when
-        self._pauses: dict[tuple[bytes, str], Pauses] = {}
+        self._keys_per_s = keys_per_s
+        self._paid_until_ms = 0.0  # At this time, the work so far is within all limits.
+        self._requests_per_s = (
+            BUSY_REQUESTS_PER_S  # The two nodes have served so many since the answer before the last.
+        )
+        self._requests: dict[
+            bytes, tuple[int, float]
+        ] = {}  # For each peer, it has their count at its last answer, and when.
+
+    @property
+    def due_ms(self) -> float:
+        return self._paid_until_ms - AHEAD_MS
+
+    @property
+    def has_clients(self) -> bool:
+        return self._requests_per_s > IDLE_REQUESTS_PER_S
+
+    @property
+    def keys_at_once(self) -> int:
+        """Returns how many keys one question may bring within the limit."""
+        return max(1, (self._keys_per_s() or NO_LIMIT) // 10)
 
     def note_requests(self, peer: bytes, count: int) -> None:
-        """A page has told how many requests the peer has served."""
-        now_ms, count = self._now.now_ms, count + self._shared.requests
-        before, then_ms = self._requests.get(peer, (0, now_ms))
-        self._requests[peer] = count, now_ms
-        self.has_clients = count - before > IDLE_REQUESTS + IDLE_REQUESTS_PER_S * (now_ms - then_ms) / 1000
-
-    def pay(self, peer: bytes, kind: str, keys: int, asked_ms: float) -> None:
-        """A question of this kind has brought so many keys."""
+        """Notes how many requests the peer has served, as an answer has told."""
         now_ms = self._now.now_ms
-        pause_ms = self._pauses.setdefault((peer, kind), Pauses()).after(now_ms - asked_ms)
-        self._paid_until_ms = max(self._paid_until_ms, asked_ms) + 1000.0 * keys / self.keys_per_s()
-        self.due_ms = max(self._paid_until_ms - AHEAD_MS, now_ms + max(1.0, pause_ms) if self.has_clients else 0.0)
+        count += self._shared.requests
+        if peer in self._requests:
+            before, then_ms = self._requests[peer]
+            if now_ms - then_ms < LOAD_MS:
+                self._requests_per_s = max(self._requests_per_s, 1000 * (count - before - IDLE_REQUESTS) / LOAD_MS)
+                return
+            self._requests_per_s = 1000 * (count - before - IDLE_REQUESTS) / (now_ms - then_ms)
+        elif not count:
+            self._requests_per_s = 0.0
+        self._requests[peer] = count, now_ms
+
+    def pay(self, keys: int, asked_ms: float, size_bytes: int = 0) -> None:
+        """Notes that a question has brought so many keys and bytes, and that these are stored."""
+        took_ms = self._now.now_ms - asked_ms
+        load = min(1.0, self._requests_per_s / BUSY_REQUESTS_PER_S) if self.has_clients else 0.0
+        by_time_ms = took_ms + min(PAUSE_MS_MAX, BUSY_SHARE * load * max(1.0, took_ms))
+        by_keys_ms = 1000 * keys / (self._keys_per_s() or NO_LIMIT)
+        by_bytes_ms = 1000 * size_bytes / self._config.bootstrap_bytes_per_s
+        self._paid_until_ms = max(self._paid_until_ms, asked_ms) + max(by_time_ms, by_keys_ms, by_bytes_ms)

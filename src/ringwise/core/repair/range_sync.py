@@ -5,12 +5,10 @@
        └─ little differs ─▶ descend: root, groups, slots, leaves, parts ─▶ compare keys and digests ─▶ fetch single records
 
 It runs on the fiber of a job, and yields a `Finding` after each question. That has the keys that still differ, and the caller
-decides what becomes of them: anti-entropy looks at them a second time, a new owner fetches them, and a refill loads them.
-
-Two owners begin at the root. A new owner begins at the roots of its slots, because a donor tells other hashes only to owners.
+decides what becomes of them. A new owner gets its rows in another way (donor.py), and only fetches single records here.
 
 Invariants
-* Between owners, a copy takes only records that are older than any write under way. These need no second look. Nor does a
+* A copy takes only records that are older than any write under way. These need no second look. Nor does a
   large collection, of which a page tells no age, if this node lacks it or most of its neighbours.
 * A copy only brings records. If it is the peer that lacks many, the finding says so.
 * Hashes that differ are only a reason to look at the keys. Listing the keys corrects a small leaf, and the scrub a large one.
@@ -21,12 +19,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from itertools import compress, filterfalse, islice, takewhile
+from itertools import filterfalse, islice, takewhile
 
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.collection_sync import FOR_PAGES
-from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages, slots_of_range
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.plain_records import are_plain, have_own_checksums
 from ringwise.core.data.record import CHECKSUM, is_intact
@@ -52,7 +50,7 @@ RECORD_BYTES = 512  # a larger record counts as several of these
 GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
 LARGE_SLOT_KEYS = 12_800  # with more, the keys of a leaf do not fit into a page, and its parts are compared first
 NEARLY_ALL = 0.9  # of a page. If an owner lacks less, to read its own range is cheaper than to look up the equal keys
-LOOKUPS_MAX = 1000  # of an owner, between two pauses: a whole page, as for a new owner
+LOOKUPS_MAX = 1000  # between two pauses: a whole page
 JOINS_MAX = 100  # the same for keys that it has: some milliseconds
 BATCH_KEYS_FIRST = 32  # the size of the records is not known yet
 BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty microseconds, during which requests wait
@@ -70,15 +68,13 @@ class RangeSync(NodeProtocol):
         self.is_equal = True  # no hash has differed, and no tree was missing
         self.is_copying = False  # an owner has asked for a page of records, and has not stored it yet (V8)
         self._batch_keys = BATCH_KEYS_FIRST
-        self._lacks_most = intake.is_new_owner  # of the last page
+        self._lacks_most = False  # of the last page
         self._has_paid = False  # to copy it
         self._were_absent = False  # most of the keys that it has last stored
 
-    # -- between owners
-
     def of_shared_slots(self, only_slot: int | None, is_thorough: bool) -> Iterator[Finding]:
         """Syncs the slots that both nodes own. Those without a complete tree are listed if `is_thorough`, and else left out."""
-        self._fold()
+        self.fold()
         if only_slot is not None:
             yield from self._descend(LEAVES, [only_slot], is_thorough)
             return
@@ -102,7 +98,7 @@ class RangeSync(NodeProtocol):
             if len(differing) >= MUCH:
                 slots = differing if level == SLOTS else sorted({leaf >> LEAF_BITS for leaf in differing})
                 yield from self._as_far_as_readable(self._copy_while_it_pays, ranges_of_slots(slots, ALL_SLOTS))
-                self._fold()
+                self.fold()
                 differing, treeless = self._compare_hashes(level, some)
             if treeless and is_thorough:
                 yield from self._as_far_as_readable(self.comparison.pages, ranges_of_slots(treeless))
@@ -125,7 +121,7 @@ class RangeSync(NodeProtocol):
     def _descend_into_leaf(self, leaf: Range) -> Iterator[Finding]:
         """Compares the parts of a leaf if it still differs: a write may have been under way, or a repair may have come."""
         slot, at = divmod(leaf.start >> LEAF_SHIFT, merkle_tree.LEAVES)
-        self._fold()
+        self.fold()
         own, theirs = (hashes[at] for hashes in self._both_hashes(LEAVES, [slot]))
         difference = None if own is None or theirs is None else own ^ theirs
         yield Finding(leaf.start)
@@ -167,7 +163,7 @@ class RangeSync(NodeProtocol):
             finally:
                 self.is_copying = False
             gained, listed = self._intake.gained - gained, len(page.rkeys)
-            self._pace.pay(self._peer, "records", gained, asked_ms)
+            self._pace.pay(gained, asked_ms, sum(map(len, page.records)))
             self._lacks_most, self._has_paid = gained > NEARLY_ALL * listed, _pays(gained, page.records)
             if not self._has_paid:
                 yield Finding(keys.start, listed, (), gained, _pays(_count_newer(own, page, old), list(own.values())))
@@ -193,7 +189,7 @@ class RangeSync(NodeProtocol):
         while batch := self.next_batch(large):
             asked_ms = self.wait_for_room()
             self.fetch(batch)
-            self._pace.pay(self._peer, "batch", 0, asked_ms)
+            self._pace.pay(0, asked_ms)
             del large[: len(batch)]
         return page, own
 
@@ -225,57 +221,19 @@ class RangeSync(NodeProtocol):
         leaves = self._store.tree.leaves_of(leaf >> LEAF_BITS)
         return sum(map(bool, leaves[last % len(leaves) + 1 : leaf % len(leaves)])) <= GAP_KEYS
 
-    def _fold(self) -> None:
+    def fold(self) -> None:
         """Gives the tree a moment to take in the latest writes."""
         for _ in range(FOLDS_MAX):
             if self._store.fold(FOLDED_AT_ONCE):
                 return
             self.remote.pause()
 
-    # -- for a new owner
-
-    def of_new_slots(self, keys: Range) -> Iterator[Finding]:
-        """Copies a range as long as this node lacks most of each page, and else compares its keys."""
-        keys = self._without_equal_slots(keys)
-        while keys and 1 in keys.wanted[slice(*slots_of_range(keys.start, keys.end))]:
-            asked_ms = self.wait_for_room()
-            if self._lacks_most:
-                found = self._copy_page(keys)
-            else:
-                found = self.comparison.page(keys)
-                found = found._replace(differing=[key for key in found.differing if key.remote])
-                self._pace.note_requests(self._peer, self.comparison.peer_requests)
-            self._pace.pay(self._peer, "records" if self._lacks_most else "keys", found.copied, asked_ms)
-            yield found
-            keys = keys.behind(found.upto)
-            if found.listed:
-                self._lacks_most = 2 * (found.copied + len(found.differing)) > found.listed
-        yield Finding(keys.end)
-
-    def _without_equal_slots(self, keys: Range) -> Range:
-        first, last = slots_of_range(keys.start, keys.end)
-        self._fold()
-        if not any(compress(self._store.tree.roots[first:last], keys.wanted[first:last])):
-            return keys
-        theirs, wanted = self.remote.page(keys.start, keys.end, 1, b"", roots=True).roots, bytearray(keys.wanted)
-        for slot, root, own in zip(range(first, last), theirs, self._responder.roots(first, last), strict=False):
-            if own and own == root:
-                wanted[slot] = 0
-        return keys._replace(wanted=bytes(wanted))
-
-    def _copy_page(self, keys: Range) -> Finding:
-        gained = self._intake.gained
-        page, theirs = self._ask_for_records(keys, self._responder.bulk_keys)
-        left = self._intake.store_page(theirs, in_haste=not self._pace.has_clients)
-        left += _unsent(page, theirs)
-        return Finding(page.end, len(page.rkeys), self._keys_of(page, left), self._intake.gained - gained)
-
     # -- pages of records
 
     @property
     def _page_keys(self) -> int:
         keys = self._responder.page_keys if self._pace.has_clients else self._responder.bulk_keys
-        return max(1, min(keys, self._pace.keys_per_s() // 10))
+        return min(keys, self._pace.keys_at_once)
 
     @property
     def _page_bytes(self) -> int:

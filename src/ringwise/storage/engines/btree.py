@@ -34,6 +34,7 @@ from xxhash import xxh3_128_digest, xxh32_intdigest
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import RecordDamaged
+from ringwise.storage.bulk.wanted_rows import WantedRows
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.engines.compression import Compressor, train
@@ -151,6 +152,10 @@ class BtreeEngine:
     ) -> tuple[Rows, int]:
         with self._reading(end_key(end)) as entries:
             return walk_engine(entries, live, start, end, limit, wanted, page)
+
+    def read_run(self, wanted: WantedRows, start: bytes) -> tuple[Pairs, bytes]:
+        with self._reading(wanted.end) as entries:
+            return wanted.read_run(entries, start)
 
     def empty(self) -> bool:
         try:

@@ -13,6 +13,7 @@ A flush has to reach both or none (S2). RocksDB's ingest decides:
 from __future__ import annotations
 
 import os
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
@@ -22,6 +23,7 @@ import msgspec
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, is_btree_row
+from ringwise.storage.bulk.wanted_rows import WantedRows
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.engines.btree import DATA_FILE, RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, BtreeEngine
@@ -189,6 +191,15 @@ class Engines:
             return rows, upto
         more, upto = self.btree.rows(of_btree, start, upto, limit, wanted, page)
         return cut(sorted(row for row in rows + more if row[0] < upto), upto, limit)
+
+    def read_run(self, wanted: WantedRows, start: bytes) -> tuple[Pairs, bytes]:
+        run, upto = self.lsm.read_run(wanted, start)
+        if self.btree is None:
+            return run, upto
+        more, btree_upto = self.btree.read_run(wanted, start)
+        run = sorted(run + more)
+        upto = min(upto, btree_upto)
+        return run[: bisect_left(run, (upto, b""))], upto
 
     def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
         """Returns the ranges of storage keys that `drop` would remove, in ascending order. Raises ReadFailed."""

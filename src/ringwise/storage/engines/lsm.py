@@ -58,6 +58,7 @@ from rocksdict import (
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.local.lost_range import LostRange
+from ringwise.storage.bulk.wanted_rows import WantedRows
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
 from ringwise.storage.engines.compactions import ERRORS, Compactions, lower_oldest_table, unlogged
@@ -289,6 +290,12 @@ class LsmEngine:
             rows, upto = walk_engine(keys, live, start, end, limit, wanted, page)
         self.damage.check_walk(live, start, upto, wanted)
         return rows, upto
+
+    def read_run(self, wanted: WantedRows, start: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        with self._iterate(wanted.end, reads_much=True) as keys:
+            run, upto = wanted.read_run(keys, start)
+        wanted.check(self.damage, start, upto)
+        return run, upto
 
     def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
         with self._iterate(end.to_bytes(2, "big")) as keys:

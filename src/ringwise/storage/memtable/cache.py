@@ -8,7 +8,7 @@ comes close to one LRU over all if each has many records. So a small cache has f
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging.linearizable import is_linearizable
@@ -51,6 +51,12 @@ class RecordCache:
         """As `get`, for background work: it does not keep a record from being evicted."""
         shards, count = self._shards, self.shard_count
         return [shards[slot % count].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
+
+    def entries_among(self, slot: int, rkeys: Sequence[bytes]) -> set[bytes]:
+        """Returns those row keys of a slot that are cached or pinned, also as absent ones."""
+        shard = self._shards[slot % self.shard_count]
+        cached = shard.keys() & rkeys if shard else set()
+        return cached | (self.pinned.keys() & rkeys) if self.pinned else cached
 
     def row_keys(self, slot: int) -> list[bytes]:
         """Those of a slot, among those of the other slots of its shard."""

@@ -4,6 +4,7 @@
                                                             a worker takes large changes
     WRITING    sorted by storage key, into SSTables         on the loop, a few records at a time;
                                                             a worker encodes large records
+               with the ingested rows (storage/bulk/),
                then the summaries (summaries/rows.py)
     FINISHING  the engine syncs the SSTables, and takes     in a worker
                them in with the log position, in one step;
@@ -11,13 +12,13 @@
     MOVING     from the frozen memtable into the cache      on the loop, a few records at a time
 
 Meanwhile, each record is always in the frozen memtable or, once its slot has moved, in the cache or the engine. A slot moves as a
-whole, and its records replace older ones in the cache. Slots with records of another owner (T4) pass it by, so that they do
+whole, and its records replace older ones in the cache. Slots with records of another owner (R5) pass it by, so that they do
 not push out what clients read. A flush that fails leaves no trace, and can be tried again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from functools import partial
 from heapq import merge
 from itertools import compress, islice
@@ -29,6 +30,8 @@ from ringwise.core.data.keys import storage_key
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import Indexed
+from ringwise.core.data.row_batch import merged_runs
+from ringwise.storage.bulk.ingested import IngestedRows
 from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed, ReadFailed
 from ringwise.storage.memtable.cache import RecordCache
@@ -50,6 +53,7 @@ class Flush:
     def __init__(
         self,
         tables: list[dict[bytes, bytes]],
+        ingested: IngestedRows,
         summaries: Callable[[], Iterator[Pairs]],
         pages: PageFlush,
         position: int,
@@ -61,11 +65,12 @@ class Flush:
     ) -> None:
         """The `uncached` slots pass by the cache. `on_flushed` is called when the engine has the records, or with the error."""
         self._tables = tables
+        self._ingested = ingested
         self.emptied: list[dict[bytes, bytes]] = []  # the tables, when it is complete
         self._summaries = summaries
         self._pages = pages
         self._position = position
-        self._stamp = engine.stamp
+        self._stamp = max(engine.stamp, ingested.stamp)
         self._worker = worker
         self._cache = cache
         self.uncached = uncached
@@ -123,7 +128,7 @@ class Flush:
         if not self._pages.is_prepared:
             yield from self._in_worker(self._pages.prepare)
         self._writer = writer = writer or self._engine.flush()
-        for pairs in self._pages.merged_with(self._runs()):
+        for pairs in self._pages.merged_with(merged_runs(self._runs(), self._ingested.runs())):
             yield from self._add(writer, pairs)
         if pairs := self._pages.free_list_rows():
             writer.add(pairs)
@@ -141,7 +146,7 @@ class Flush:
         return replacement
 
     def _runs(self) -> Iterator[Pairs]:
-        for pairs in _sorted_runs(self._tables):
+        for pairs in sorted_runs((slot, self._tables[slot]) for slot in _used_slots(self._tables)):
             self._stamp = max(self._stamp, _greatest_stamp(pairs))
             yield pairs
 
@@ -223,11 +228,11 @@ def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:
     return compress(range(len(tables)), tables)
 
 
-def _sorted_runs(tables: list[dict[bytes, bytes]]) -> Iterator[Pairs]:
-    """(storage key, record) in ascending order, in short runs. Empty runs only divide the work into steps."""
+def sorted_runs(tables: Iterable[tuple[int, dict[bytes, bytes]]]) -> Iterator[Pairs]:
+    """Yields the rows of some slots and their tables in short, ascending runs. Empty runs only divide the work into steps."""
     run: Pairs = []
-    for slot in _used_slots(tables):
-        if len(run) + len(table := tables[slot]) > RUN_RECORDS:
+    for slot, table in tables:
+        if len(run) + len(table) > RUN_RECORDS:
             yield sorted(run)
             run = []
         if len(table) > RUN_RECORDS:

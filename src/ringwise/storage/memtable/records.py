@@ -1,7 +1,7 @@
 """The records of a store, in memory or on disk.
 
-    put ─▶ memtable            find ─▶ memtable ▶ frozen memtable ▶ cache ▶ is the slot complete? ─▶ absent
-                                                                            else on disk: at once, or load()
+    put ─▶ memtable            find ─▶ memtable ▶ frozen memtable ▶ ingested rows ▶ cache ▶ is the slot complete? ─▶ absent
+                                                                                            else on disk: at once, or load()
 
 Every operation calls `find` and `put`, so these are dictionary accesses and nothing else. A bucket of the engine `memory` has its
 own entries in place of the cache (memory.py).
@@ -28,12 +28,15 @@ from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, key_of, may_have_pages, storage_key
 from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
+from ringwise.core.data.row_batch import Run
 from ringwise.core.glob import Matches
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.local.counts import Counts
 from ringwise.core.local.interface import DigestsCallback, ExpiredCallback, NamesCallback, Remains
 from ringwise.core.local.lost_range import LostRange
 from ringwise.core.repair.merkle_tree import MerkleTree
+from ringwise.storage.bulk.ingested import IngestedLayers
+from ringwise.storage.bulk.reader import read_store
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.engines.memory import MemoryEngine
 from ringwise.storage.memtable.cache import SHARDS, RecordCache
@@ -91,13 +94,16 @@ class Records:
         self._removed = 0
         self.removed_members = 0
         self._reads = ColdReads(engine, readers, self._cache, self._peek, cold_queue_max, self._convert)
-        self._walks = Walks(engine, worker, self.layers, self._has_older)
+        self._ingested = IngestedLayers()
+        self._walks = Walks(engine, worker, self.layers, self._has_older, self._ingested)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
         self._summaries = summaries = Summaries(
             DeathIndex(engine, worker), DeathIndex(engine, worker, PARKED), self.layers, clock_ms
         )
-        self._listings = Listings(summaries, engine, worker, self.layers, self._walks, lambda: self._reads.flushes)
+        self._listings = Listings(
+            summaries, engine, worker, self.layers, self._walks, lambda: self._reads.flushes, self._ingested
+        )
         due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
         self.due, self.read_remains = due.find, due.read_remains
         self.load, self.digests = self._reads.load, self._listings.digests
@@ -317,6 +323,13 @@ class Records:
         page = RecordPage(bytes_max)
         return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
 
+    def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
+        """Returns the present records of these slots, for a worker. None means that ingested rows have to be flushed first."""
+        if not self._ingested.slots.isdisjoint(slots):
+            self._ingested.is_awaited = True
+            return None
+        return read_store(self._engine, self.layers(), self._summaries.live, slots, start)
+
     def judge(
         self,
         bucket: bytes,
@@ -396,12 +409,14 @@ class Records:
         complete, complete_in = self._complete, self._complete_in
         tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
         cached = self._cache.peek_many(slots, rkeys)
+        ingested_slots = self._ingested.slots
         others: list[int] = []
         for at, (slot, rkey) in enumerate(zip(slots, rkeys, strict=True)):
             if (
                 rkey in tables[slot]
                 or rkey in frozen[slot]
                 or cached[at]
+                or slot in ingested_slots
                 or not (
                     complete[slot]
                     or complete_in.get(rkey[:BUCKET_BYTES], complete)[slot]
@@ -466,6 +481,8 @@ class Records:
             record = self._frozen[slot].get(rkey)
             if record is not None:
                 return record
+        if slot in self._ingested.slots and (record := self._ingested.get(slot, rkey)) is not None:
+            return record
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             record = bucket.get(slot, rkey)
             if record is None:  # the snapshot is still loading, or the slot has linearizable keys

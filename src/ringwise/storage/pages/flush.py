@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from heapq import merge
 from itertools import chain, groupby, repeat
@@ -13,8 +13,10 @@ from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable,
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_page, may_have_pages, storage_key
 from ringwise.core.data.record import memory_size_of
+from ringwise.storage.bulk.ingested import IngestedPages
 from ringwise.storage.engine import Pairs
 from ringwise.storage.pages.free_list import FreeList, NextFreeList
+from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
 from ringwise.storage.pages.writer import CollectionWriter, StagingWriter, as_one_row
 
@@ -59,6 +61,12 @@ class PageFlush:
         self._staged: list[StagingWriter | PageUnreadable] = []  # in their order
         self._lost_before = frozenset(reader.lost)  # the tables lack these
         self.lost: list[tuple[int, bytes]] = []  # (slot, row key) of the records that have needed a damaged page
+
+    def add_ingested(self, pages: Iterable[IngestedPages]) -> None:
+        """Puts pages on the free list that this flush writes with the ingested rows. The flush of their head takes them off."""
+        for prefix, numbers, fork in pages:
+            self._free_list.add(prefix, PageSet.of_range(numbers), fork)
+            self._free_list.renew(prefix)
 
     @property
     def is_prepared(self) -> bool:

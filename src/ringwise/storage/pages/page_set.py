@@ -24,6 +24,16 @@ class PageSet:
             made.add(page)
         return made
 
+    @classmethod
+    def of_range(cls, numbers: range) -> PageSet:
+        words = {}
+        for word in range(numbers.start // WORD_BITS, -(-numbers.stop // WORD_BITS)):
+            low = max(0, numbers.start - word * WORD_BITS)
+            high = min(WORD_BITS, numbers.stop - word * WORD_BITS)
+            if low < high:
+                words[word] = (1 << high) - (1 << low)
+        return cls(words)
+
     def add(self, page: bytes) -> None:
         word, bit = divmod(int.from_bytes(page[:NUMBER_BYTES]), WORD_BITS)
         self.words[word] = self.words.get(word, 0) | 1 << bit

@@ -123,6 +123,12 @@ class StoredSnapshot(Snapshot):
         for key, reference, page in zip(keys, references, cached, strict=True):
             yield page or self._read(key, reference, rows.get(key))
 
+    def load_encoded(self, references: list[Reference]) -> Iterator[bytes]:
+        keys = [self.prefix + reference[:NUMBER_BYTES] for reference in references]
+        rows = self.reader.some_rows(keys)
+        for key, reference in zip(keys, references, strict=True):
+            yield self._read_encoded(key, reference, rows.get(key))
+
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
         """Those of these pages that can be read, which the cache does not get. For a worker, which has to win back the
         interpreter lock after each call of the engine, and so reads many in one."""
@@ -153,6 +159,12 @@ class StoredSnapshot(Snapshot):
 
     def _read(self, key: bytes, reference: Reference, row: bytes | None = None) -> Page:
         """HOT"""
+        page = decode_page(self._read_encoded(key, reference, row))
+        page.hash = hash_of(reference)
+        return page
+
+    def _read_encoded(self, key: bytes, reference: Reference, row: bytes | None) -> bytes:
+        """Returns the checked content of a page. It reads the page's row unless the caller has it."""
         try:
             if row is None and (row := self.reader.row_now(key)) is None:
                 row = self._wait_for(key, reference)
@@ -162,9 +174,7 @@ class StoredSnapshot(Snapshot):
         content = row[CHECKSUM_BYTES:]
         if xxh3_64_digest(key + content) != row[CHECKSUM]:
             raise self.fault(reference, "does not match its checksum" if row else "is missing", True)
-        page = decode_page(content)
-        page.hash = hash_of(reference)
-        return page
+        return content
 
     def _wait_for(self, key: bytes, reference: Reference) -> bytes:
         if not may_wait.get():
@@ -259,7 +269,11 @@ class PageReader:
 
 
 def row_of_page(key: bytes, page: Page) -> bytes:
-    content = encode_page(page)
+    return row_of_encoded(key, encode_page(page))
+
+
+def row_of_encoded(key: bytes, content: bytes) -> bytes:
+    """Returns what an engine stores for the content of a page."""
     return xxh3_64_digest(key + content) + content
 
 

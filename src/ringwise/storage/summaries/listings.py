@@ -24,6 +24,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
 from ringwise.core.local import counts
 from ringwise.core.local.interface import UNREADABLE, DigestsCallback, HashesCallback
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
+from ringwise.storage.bulk.ingested import IngestedLayers
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables
@@ -75,7 +76,9 @@ class Listings:
         layers: Callable[[], list[Tables]],
         walks: Walks,
         flushes: Callable[[], int],
+        ingested: IngestedLayers,
     ) -> None:
+        self._ingested = ingested
         self._summaries = summaries
         self._engine = engine
         self._worker = worker
@@ -152,7 +155,8 @@ class Listings:
         if isinstance(read, BaseException):
             raise read  # a bug: `_read` raises nothing
         summaries = self._summaries
-        if (listing.live, listing.flushes) != (summaries.live, self._flushes()):
+        has_new_rows = self._ingested.has_rows(listing.start, listing.upto, listing.wanted)
+        if has_new_rows or (listing.live, listing.flushes) != (summaries.live, self._flushes()):
             self._begin(listing)
             return
         listing.older.update((entry.rkey, entry) for entry in read)

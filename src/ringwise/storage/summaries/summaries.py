@@ -20,7 +20,7 @@ Invariants
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain, compress, islice
 from math import ceil
 from operator import itemgetter, not_
@@ -157,6 +157,18 @@ class Summaries:
             bucket.add(slot, change)
             if prefix in self.tree.buckets:
                 self.tree.roots[slot] ^= change.root
+
+    def add_ingested(self, slot: int, prefix: bytes, change: SlotSummary, lifetimes: Mapping[bytes, Lifetime]) -> None:
+        """Adds new rows that pass the memtable by. `lifetimes` has those of them, by row key, that do not live for ever."""
+        self.add(slot, prefix, change)
+        if self.scrubbed_upto >> POSITION_BITS == slot:
+            self._begin_scrubbed_slot()
+        self.remains.strike_out(list(lifetimes))
+        for row_key, life in lifetimes.items():
+            if self.deaths.needs_entry(life, NEVER):
+                self.deaths.add(row_key, life.look_ms)
+            if self.note_expiry is not None:
+                self.note_expiry(row_key, NEVER, life)
 
     def counts(self, prefix: bytes, wanted: bytes) -> Counts | None:
         """Of a bucket in the `wanted` slots, without the rows that are not settled. None if some slots are not ready."""

@@ -8,6 +8,7 @@
   flush that ends between the two looks would hide its rows from both.
 * A removed row stays in memory as an empty record until a flush (V8). A scan leaves it out, even if the engine still has the
   record: else it would read every deleted key. Only the Merkle trees need removed rows, too.
+* A walk over slots with ingested rows waits until a flush has brought these to the engine.
 * A page never ends between rows of one position, because the cursor of a scan is a position.
 
 Most slots have few rows, which are sorted for each page. A slot with many rows, because their keys share a hashtag, gets an
@@ -22,7 +23,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, compress, islice
 from operator import itemgetter
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import (
@@ -40,6 +41,8 @@ from ringwise.core.data.keys import (
     slots_of_range,
 )
 from ringwise.core.local.interface import NamesCallback
+from ringwise.storage.bulk.ingested import IngestedLayers
+from ringwise.storage.bulk.wanted_rows import KeyIterator
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.walks.part_hashes import PartHashes
@@ -63,19 +66,6 @@ _GROUP_SHIFT = POSITION_BITS - INDEX_BITS  # a position in its slot without thes
 _row_key_in = itemgetter(1)
 
 
-class KeyIterator(Protocol):
-    """Storage keys in ascending order, as RocksDB iterates over them.
-
-    Behind the last one, `key` returns a greater key or nothing. It may also return nothing until `valid` is called.
-    """
-
-    def seek(self, key: bytes) -> object: ...
-    def valid(self) -> bool: ...
-    def key(self) -> bytes: ...
-    def value(self) -> bytes: ...
-    def next(self) -> object: ...
-
-
 class _Walk(NamedTuple):
     live: Collection[bytes]
     start: int
@@ -90,7 +80,15 @@ class _Walk(NamedTuple):
 class Walks:
     """The walks of one store, in the order in which they were requested."""
 
-    def __init__(self, engine: Engine, worker: Worker, layers: Callable[[], list[list[Table]]], on_disk: bool) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        worker: Worker,
+        layers: Callable[[], list[list[Table]]],
+        on_disk: bool,
+        ingested: IngestedLayers,
+    ) -> None:
+        self._ingested = ingested
         self._engine = engine
         self._worker = worker
         self._layers = layers  # the tables of memory, by slot
@@ -132,6 +130,9 @@ class Walks:
         self._indexes.clear()
 
     def _begin(self, walk: _Walk) -> None:
+        if self._ingested.has_rows(walk.start, walk.end, walk.wanted):
+            self._ingested.after_flush(partial(self._begin, walk))
+            return
         if not self._update_indexes(walk.start >> POSITION_BITS):
             self._unindexed.append(walk)
             return

@@ -10,7 +10,7 @@ a change makes a copy in memory, which the next flush stores under a new number 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from ctypes import PYFUNCTYPE, py_object, pythonapi
 from functools import reduce
 from operator import add, xor
@@ -96,6 +96,10 @@ class Snapshot:
     def load_many(self, references: list[Reference]) -> Iterable[Page]:
         """The same for neighbours that a worker copies to another node. No cache needs to keep them."""
         return map(self.load, references)
+
+    def load_encoded(self, references: list[Reference]) -> Iterator[bytes]:
+        """Yields these pages as `encode_page` writes them. Raises PageUnreadable."""
+        return map(encode_page, self.load_many(references))
 
     def generation_of(self, key: bytes) -> Any:
         """For a head under this storage key (head.py). None if it has no stored pages of that key."""

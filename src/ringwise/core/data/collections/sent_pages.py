@@ -1,0 +1,67 @@
+"""Sends a large collection as its pages, followed by its head (S10, core/data/row_batch.py).
+
+The sender numbers the pages from 0, and decodes only the branches. The receiver chooses the name of their generation, so they
+never collide with pages that it has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from itertools import count
+
+from msgspec import Struct
+
+from ringwise.core.data.collections.head import Generation, encode_head, is_inline
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.pages import NUMBER_BYTES, Branch, Child, Leaf, Page, Snapshot, encode_page, hash_of
+
+
+class Pages(Struct, array_like=True, gc=False):
+    """Has the next pages of one collection. The head follows the last page, in this batch or in a later one."""
+
+    key: bytes  # The head has this storage key.
+    first: int  # The first of these pages has this number.
+    contents: list[bytes]
+
+
+def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Generator[Pages, None, bytes]:
+    """Yields the pages of a collection, and returns its head. A small collection has all its pages in the head.
+
+    Raises PageUnreadable.
+    """
+    if is_inline(state):
+        return encode_head(record, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
+    yield Pages(key, 0, [])
+    numbers = count()
+    trees = []
+    for tree in state.trees:
+        root = yield from _pages_below(key, tree.root, tree.snapshot, numbers)
+        trees.append(tree.with_root(root, tree.snapshot))
+    return encode_head(record, trees, Generation(b"", 0, next(numbers)))
+
+
+def _pages_below(key: bytes, page: Page, snapshot: Snapshot, numbers: Iterator[int]) -> Generator[Pages, None, Page]:
+    """Yields the pages below this one under new numbers. Returns an equal page whose references have these numbers."""
+    if isinstance(page, Leaf):
+        return page
+    references = [child for child in page.children if isinstance(child, bytes)]
+    children: list[Child] = []
+    if page.height == 1:
+        stored_leaves = snapshot.load_encoded(references)
+        for child in page.children:
+            content = next(stored_leaves) if isinstance(child, bytes) else encode_page(child)
+            children.append((yield from _numbered(key, content, child, numbers)))
+    else:
+        stored_branches = iter(snapshot.load_many(references))
+        for child in page.children:
+            branch = next(stored_branches) if isinstance(child, bytes) else child
+            content = encode_page((yield from _pages_below(key, branch, snapshot, numbers)))
+            children.append((yield from _numbered(key, content, child, numbers)))
+    return Branch(page.keys, children, page.counts, page.height)
+
+
+def _numbered(key: bytes, content: bytes, child: Child, numbers: Iterator[int]) -> Generator[Pages, None, bytes]:
+    """Yields one page under the next number, and returns the reference to it."""
+    number = next(numbers)
+    yield Pages(key, number, [content])
+    return number.to_bytes(NUMBER_BYTES) + hash_of(child).to_bytes(8)

@@ -1,0 +1,177 @@
+"""Rows in bulk: the form in which joins, refills, restores and undos move records (T4).
+
+Rows are sorted by slot, so a range of them can move without being understood. A `RowBatch` has storage keys in ascending order,
+and their records as an engine stores them. storage/bulk/ reads such rows from an engine, and ingests them into a store.
+
+A large collection travels as its pages, followed by its head (core/data/collections/sent_pages.py).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from itertools import accumulate
+from operator import add, itemgetter
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from ringwise.core.data.collections.deltas import is_delta
+from ringwise.core.data.collections.head import collection_in, gets_head
+from ringwise.core.data.collections.indexed_collection import may_be_large_collection
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.sent_pages import Pages, pages_and_head
+from ringwise.core.data.keys import may_have_pages
+from ringwise.core.data.plain_records import are_simple
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, encoded, size_of
+
+Run: TypeAlias = list[tuple[bytes, bytes]]  # It has (storage key, record) in ascending order.
+
+BATCH_SLOTS_MAX = 256  # The receiver's event loop spends some microseconds on each slot of a batch.
+
+_key_in, _record_in = itemgetter(0), itemgetter(1)
+
+
+class RowBatch(Struct, array_like=True):
+    """Has rows of one or more buckets. A record that is only a checksum has to be read by its key."""
+
+    keys: list[bytes] = []
+    records: list[bytes] = []
+    pages: list[Pages] = []
+
+    @property
+    def size_bytes(self) -> int:
+        of_pages = sum(sum(map(len, each.contents)) for each in self.pages)
+        return sum(map(len, self.keys)) + sum(map(len, self.records)) + of_pages
+
+    @property
+    def unfinished_key(self) -> bytes:
+        """Returns the storage key of the collection that goes on in the next batch, or b"" if there is none."""
+        if self.pages and (not self.keys or self.keys[-1] < self.pages[-1].key):
+            return self.pages[-1].key
+        return b""
+
+
+def is_only_checksum(record: bytes) -> bool:
+    return len(record) <= CHECKSUM_BYTES
+
+
+class BatchMaker:
+    """Turns ascending runs of records into batches. It may wait for the disk, so a node uses it in a worker.
+
+    The records may have any form that a store keeps in memory. Heads with stored pages have to be opened.
+    """
+
+    def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
+        """With `large_bytes`, the receiver can read records by their keys.
+
+        It then gets only the checksum of a larger record, and of a collection that is unreadable or cannot have pages.
+        """
+        self.is_done = False
+        self._pieces = _pieces_of(runs, large_bytes)
+        self._left: Run = []  # These rows did not fit into the last batch.
+
+    def next_batch(self, rows_max: int, bytes_max: int) -> RowBatch:
+        """Returns the next rows, up to about these limits. Raises PageUnreadable, and the errors of the runs."""
+        batch = RowBatch()
+        slots: set[bytes] = set()
+        room_bytes = bytes_max
+        while room_bytes > 0 and len(batch.keys) < rows_max and len(slots) < BATCH_SLOTS_MAX:
+            piece = next(self._pieces, None) if not self._left else self._left
+            if piece is None:
+                self.is_done = True
+                break
+            if isinstance(piece, Pages):
+                room_bytes -= _add_pages(batch, piece)
+            elif piece:
+                room_bytes -= self._add_rows(batch, piece, rows_max - len(batch.keys), room_bytes)
+                slots.update(_slots_in(piece[: len(piece) - len(self._left)]))
+        return batch
+
+    def _add_rows(self, batch: RowBatch, run: Run, rows_max: int, bytes_max: int) -> int:
+        """Adds the first rows of a run to the batch, and returns their size."""
+        keys = list(map(_key_in, run))
+        records = list(map(_record_in, run))
+        sizes: list[int] = list(accumulate(map(add, map(len, keys), map(len, records))))
+        taken = min(len(run), rows_max, bisect_left(sizes, bytes_max) + 1)
+        batch.keys += keys[:taken]
+        batch.records += records[:taken]
+        self._left = run[taken:]
+        return sizes[taken - 1]
+
+
+def _add_pages(batch: RowBatch, pages: Pages) -> int:
+    """Adds pages to the batch, and returns their size."""
+    if batch.pages and batch.pages[-1].key == pages.key:
+        batch.pages[-1].contents += pages.contents
+    else:
+        batch.pages.append(pages)
+    return sum(map(len, pages.contents))
+
+
+def _slots_in(run: Run) -> Iterator[bytes]:
+    """Yields the two bytes of each slot that has rows in the run."""
+    at = 0
+    while at < len(run):
+        slot = run[at][0][:2]
+        yield slot
+        at = bisect_left(run, (int.from_bytes(slot) + 1).to_bytes(2), at, key=_key_in)
+
+
+def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | Pages]:
+    """Yields runs of rows as they are sent, and the pages of each collection before its head."""
+    for run in runs:
+        records = list(map(_record_in, run))
+        is_small = large_bytes is None or max(map(len, records), default=0) <= large_bytes
+        if is_small and are_simple(records):
+            yield run
+            continue
+        rows: Run = []
+        for key, record in run:
+            state = collection_in(record)
+            if state is None or not (gets_head(state) and may_have_pages(key[2:])):
+                rows.append((key, _as_sent(record, large_bytes)))
+                continue
+            yield rows
+            try:
+                rows = [(key, (yield from pages_and_head(key, record, state)))]
+            except PageUnreadable:
+                if large_bytes is None:
+                    raise
+                rows = [(key, record[CHECKSUM])]
+        yield rows
+
+
+def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
+    """Returns a record without pages as bytes, or only its checksum if the receiver should read it by its key."""
+    if large_bytes is None:
+        return encoded(record)
+    needs_work = isinstance(record, Indexed) or may_be_large_collection(record)
+    if is_only_checksum(record) or needs_work or is_delta(record) or size_of(record) > large_bytes:
+        return record[CHECKSUM]
+    return record
+
+
+def merged_runs(newer: Iterator[Run], older: Iterator[Run]) -> Iterator[Run]:
+    """Merges two series of ascending runs into one. If both have a key, the newer record counts.
+
+    Empty runs are passed on, because they divide the work into steps.
+    """
+    sides = newer, older
+    heads: list[Run] = [[], []]
+    while True:
+        for side, runs in enumerate(sides):
+            while not heads[side]:
+                run = next(runs, None)
+                if run is None:
+                    yield heads[1 - side]
+                    yield from sides[1 - side]
+                    return
+                if not run:
+                    yield run
+                heads[side] = run
+        last_key = min(run[-1][0] for run in heads)
+        ends = [bisect_right(run, last_key, key=_key_in) for run in heads]
+        new, old = (run[:end] for run, end in zip(heads, ends, strict=True))
+        heads = [run[end:] for run, end in zip(heads, ends, strict=True)]
+        yield sorted(dict(old + new).items(), key=_key_in) if new and old else new or old

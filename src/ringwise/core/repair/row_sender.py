@@ -1,0 +1,87 @@
+"""Sends the rows of slots to their new owner, one batch for each question (T4).
+
+The node answers only under its own epoch (T5), so from then on it acknowledges no write that the new owner does not get, too.
+Each record that it sends is at least as new as it was at the first question.
+
+Between two questions, the node keeps its reader, which pins the pages of a collection that takes several batches. The answer has
+a ticket for that reader. Without a valid ticket, a new reader begins at the key that the question names. So either node may crash
+at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.row_batch import BatchMaker, RowBatch
+from ringwise.core.local.interface import RowsUnreadable
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import GetRows, NodeId, RowsReply, encode
+from ringwise.core.repair.hash_responder import BULK_FRAMES
+
+BATCH_ROWS_MAX = 4_000  # They take a worker some milliseconds.
+KEPT_MS = 120_000.0  # The new owner may have to wait for a flush of a slow disk before it asks again.
+
+
+class _Reader(NamedTuple):
+    maker: BatchMaker
+    ticket: int
+    until_ms: float
+
+
+class RowSender(NodeProtocol):
+    """Answers `GetRows`. It keeps at most one reader for each peer."""
+
+    def __init__(self, shared: SharedState, holds_up: Callable[[NodeId], bool]) -> None:
+        """`holds_up` returns whether steps from before a change of owners keep this node from sending rows to a peer."""
+        super().__init__(shared)
+        self._holds_up = holds_up
+        self._readers: dict[NodeId, _Reader] = {}
+        self._bytes_max = BULK_FRAMES * self._config.frame_bytes_max
+        self._timer = self._timers.add(self._forget_idle_readers)
+
+    def receive(self, link: Link, question: GetRows) -> None:
+        """Has a worker make the next batch, and sends it."""
+        refusal = self._refuse_epoch(question.epoch)
+        if not refusal and self._holds_up(link.peer):  # R11, R12
+            refusal = messages.OVERLOADED
+        maker = None if refusal else self._maker_for(link.peer, question)
+        if maker is None:
+            self._refuse(link, question, refusal or messages.OVERLOADED)
+            return
+        rows_max = max(1, min(question.rows_max, BATCH_ROWS_MAX))
+        bytes_max = max(1, min(question.bytes_max, self._bytes_max))
+        self._store.compute(partial(maker.next_batch, rows_max, bytes_max), partial(self._send, link, question, maker))
+
+    def _maker_for(self, peer: NodeId, question: GetRows) -> BatchMaker | None:
+        """Returns the reader of the question's ticket, or a new one. None means that the store cannot begin one now."""
+        reader = self._readers.pop(peer, None)
+        if reader is not None and reader.ticket == question.ticket:
+            return reader.maker
+        slots = sorted({slot for slot in question.slots if 0 <= slot < ALL_SLOTS})
+        runs = self._store.read_rows(slots, question.start)
+        return None if runs is None else BatchMaker(runs, large_bytes=self._bytes_max)
+
+    def _send(self, link: Link, question: GetRows, maker: BatchMaker, batch: RowBatch | BaseException) -> None:
+        if isinstance(batch, RowsUnreadable):
+            self._refuse(link, question, messages.DAMAGED)
+            return
+        if isinstance(batch, BaseException):
+            raise batch  # a bug
+        ticket = 0 if maker.is_done else self._peers.next_id()
+        if ticket:
+            self._readers[link.peer] = _Reader(maker, ticket, self._now.now_ms + KEPT_MS)
+            self._timer.at(self._now.now_ms + KEPT_MS)
+        self._peers.post(link, encode(RowsReply(question.id, 0, batch, ticket, self._shared.requests)))
+
+    def _refuse(self, link: Link, question: GetRows, refusal: int) -> None:
+        self._peers.post(link, encode(RowsReply(question.id, refusal, RowBatch(), 0, self._shared.requests)))
+
+    def _forget_idle_readers(self) -> float:
+        self._readers = {peer: each for peer, each in self._readers.items() if each.until_ms > self._now.now_ms}
+        return min((each.until_ms for each in self._readers.values()), default=inf)

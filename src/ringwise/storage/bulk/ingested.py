@@ -1,0 +1,157 @@
+"""Keeps ingested rows until a flush has written them into the engine.
+
+The rows stay in the sorted runs in which they came, so no Python runs for each of them. A read of a key finds its record by
+bisection. A walk does not look here: it waits for the flush.
+
+Invariant: an ingested row is the only state of its key when it comes. A later write goes to the memtable, which comes first.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from heapq import heapify, heappop, heappush
+from itertools import accumulate
+from typing import NamedTuple
+
+from ringwise.core.data.keys import slots_of_range, split_storage_key, storage_key
+from ringwise.core.data.row_batch import Run
+from ringwise.storage.pages.reader import Fork
+
+ROW_BYTES = 90  # CPython spends so much on a row, beside its bytes.
+FLUSHED_ROWS = 256  # A flush writes so many in a fraction of a slice.
+FLUSHED_BYTES = 128 * 1024
+
+
+class Columns(NamedTuple):
+    """Has rows of one bucket in one slot, ascending. Python's garbage collector does not walk tuples of bytes again."""
+
+    keys: tuple[bytes, ...]
+    values: tuple[bytes, ...]
+
+
+class IngestedPages(NamedTuple):
+    """Names pages of one generation that no head has yet."""
+
+    prefix: bytes
+    numbers: range
+    fork: Fork  # The pages stay on the disk while a state has this object.
+
+
+class IngestedRows:
+    """Has the rows for one flush."""
+
+    def __init__(self) -> None:
+        self.records: dict[int, list[Columns]] = {}  # by slot
+        self.pages: list[IngestedPages] = []
+        self.page_rows: list[Columns] = []
+        self.size_bytes = 0  # of memory
+        self.stamp = 0  # No record has a greater one.
+        self.is_flushed = False
+
+    def __bool__(self) -> bool:
+        return self.size_bytes > 0
+
+    def runs(self) -> Iterator[Run]:
+        """Yields all rows in ascending order, in short runs."""
+        columns = [*self.page_rows, *(each for of_slot in self.records.values() for each in of_slot)]
+        heap = [(each.keys[0], number, 0) for number, each in enumerate(columns)]
+        heapify(heap)
+        while heap:
+            _, number, first = heappop(heap)
+            keys, values = columns[number]
+            end = min(len(keys), first + FLUSHED_ROWS)
+            if heap:
+                end = bisect_left(keys, heap[0][0], first + 1, end)
+            if sum(map(len, values[first:end])) > FLUSHED_BYTES:
+                end = first + 1 + bisect_left(list(accumulate(map(len, values[first:end]))), FLUSHED_BYTES)
+            if end < len(keys):
+                heappush(heap, (keys[end], number, end))
+            yield list(zip(keys[first:end], values[first:end], strict=True))
+
+    def drop(self, is_void: Callable[[bytes], bool]) -> None:
+        """Removes the rows of void incarnations."""
+        self.page_rows = [each for each in self.page_rows if not is_void(each.keys[0][2:])]
+        for slot, columns in self.records.items():
+            self.records[slot] = [each for each in columns if not is_void(each.keys[0][2:])]
+
+
+class IngestedLayers:
+    """Has the ingested rows of one store: the new ones, and those that a flush is writing."""
+
+    def __init__(self) -> None:
+        self.new = IngestedRows()
+        self.slots: set[int] = set()  # These have records in either layer.
+        self.is_awaited = False  # A reader waits for the flush of the new rows.
+        self._frozen = IngestedRows()
+        self._waiting: list[Callable[[], None]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self.new or self._frozen)
+
+    def add_records(self, slot: int, rows: Columns, stamp: int) -> None:
+        self.new.records.setdefault(slot, []).append(rows)
+        self.new.stamp = max(self.new.stamp, stamp)
+        self.slots.add(slot)
+        self._count(rows)
+
+    def add_pages(self, pages: IngestedPages, rows: Columns) -> None:
+        self.new.pages.append(pages)
+        self.new.page_rows.append(rows)
+        self._count(rows)
+
+    def _count(self, rows: Columns) -> None:
+        self.new.size_bytes += sum(map(len, rows.keys)) + sum(map(len, rows.values)) + ROW_BYTES * len(rows.keys)
+
+    def get(self, slot: int, row_key: bytes) -> bytes | None:
+        """Returns the ingested record of a key, or None."""
+        key = storage_key(slot, row_key)
+        for keys, values in self._columns_of(slot):
+            if keys[0] <= key <= keys[-1] and keys[at := bisect_left(keys, key)] == key:
+                return values[at]
+        return None
+
+    def rows_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
+        """Returns those of the row keys that have an ingested record. They are in the order of their storage keys."""
+        found: set[bytes] = set()
+        if slot in self.slots:
+            first, last = storage_key(slot, row_keys[0]), storage_key(slot, row_keys[-1])
+            for keys, _ in self._columns_of(slot):
+                between = keys[bisect_left(keys, first) : bisect_left(keys, last + b"\0")]
+                found.update(split_storage_key(key)[1] for key in between)
+        return found.intersection(row_keys) if found else found
+
+    def _columns_of(self, slot: int) -> list[Columns]:
+        return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
+
+    def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
+        """Returns whether a walk over these positions would miss ingested rows. An empty `wanted` means all slots."""
+        if not self.slots or start >= end:
+            return False
+        slots = self.slots.intersection(range(*slots_of_range(start, end)))
+        return any(map(wanted.__getitem__, slots)) if wanted else bool(slots)
+
+    def after_flush(self, then: Callable[[], None]) -> None:
+        """Asks for a flush of the new rows, and calls `then` at the end of the next flush."""
+        self.is_awaited = True
+        self._waiting.append(then)
+
+    def drop(self, is_void: Callable[[bytes], bool]) -> None:
+        self.new.drop(is_void)
+        self._frozen.drop(is_void)
+
+    def freeze(self) -> IngestedRows:
+        """Returns the rows for a flush that begins now."""
+        self._frozen, self.new = self.new, IngestedRows()
+        self.is_awaited = False
+        return self._frozen
+
+    def flushed(self) -> None:
+        """Notes that the engine has the frozen rows."""
+        flushed, self._frozen = self._frozen, IngestedRows()
+        flushed.is_flushed = True
+        flushed.records, flushed.pages, flushed.page_rows = {}, [], []
+        self.slots = set(self.new.records)
+        waiting, self._waiting = self._waiting, []
+        for then in waiting:
+            then()
