@@ -239,7 +239,8 @@ class DictStore:
     def part_hashes(self, start, end, part_bits, limit, then):
         def listed(page, upto):
             hashes = PartHashes(start, end, part_bits)
-            hashes.add_memory(dict(page or ()), set(filterfalse(is_memory_row, self.live)))
+            hashes.in_memory = dict(page or ())
+            hashes.add_memory(set(filterfalse(is_memory_row, self.live)))
             hashes.answer(then, page, upto)
 
         return self.digests(start, end, limit, b"", listed)

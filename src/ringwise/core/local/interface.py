@@ -300,7 +300,7 @@ class Store(Protocol):
         """Hashes the parts of a range within one slot, as the tree hashes its leaves. A part has 2 ** `part_bits` positions.
 
         `then` gets the hashes of the first parts, as far as about `limit` rows reach, and none if the disk could not be read.
-        It is called at once or in a later turn. Returns False if too many wait (B4).
+        Returns False if too many wait (B4).
         """
 
     def records_in(self, slot: int) -> int:

@@ -30,7 +30,7 @@ PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loo
 BULK_KEYS = 1000  # in a page with records: two or three milliseconds
 BULK_FRAMES = 4  # its bytes at most, in usual frames
 PARTS_MAX = 128  # in a question
-HASHED_KEYS_MAX = 2500  # for one answer about parts: two or three milliseconds, if they are in the memtable
+HASHED_KEYS_MAX = 2500  # for one answer about parts: a millisecond of the event loop, and some more of a worker
 FOLDED_AT_ONCE = 1000  # writes: a millisecond or two
 FOLDS_MAX = (
     20  # tries of a comparison that waits for the tree; then it goes on, and may find differences that do not exist

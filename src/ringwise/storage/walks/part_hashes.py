@@ -1,7 +1,7 @@
 """Hashes the equal parts of a range within one slot, for the levels below the leaves of the Merkle tree (R5).
 
 A part's hash is the XOR of the terms of its rows, as that of a leaf is. So the parts of a leaf add up to the leaf. No record is
-decoded or checked: a damaged one gives another hash, and the listing of that part then reports it.
+decoded or checked: a damaged one gives another hash, and the listing of that part then reports it. A worker does the hashing.
 """
 
 from __future__ import annotations
@@ -33,18 +33,17 @@ class PartHashes(RecordPage):
         self._start, self._part_bits = start, part_bits
         self._hashes = [0] * (end - start >> part_bits)
 
-    def add_memory(self, records: dict[bytes, bytes], live: Collection[bytes]) -> None:
-        """Takes records of the slot by row key, before those of the engine, which they hide. Some may lie outside the range."""
-        self.in_memory = records
+    def add_memory(self, live: Collection[bytes]) -> None:
+        """Hashes those of the records `in_memory` that lie in the range. They hide the same rows of the engine."""
         hashes, hashed, part_bits = self._hashes, xxh3_64_intdigest, self._part_bits
         start, count = self._start % (1 << POSITION_BITS), len(hashes)
-        for rkey, record in records.items():  # hot path: `position_of` and `term` are written out
+        for rkey, record in self.in_memory.items():  # hot path: `position_of` and `term` are written out
             part = (hashed(rkey[_KEY]) >> 64 - POSITION_BITS) - start >> part_bits
             if 0 <= part < count and record and rkey[_PREFIX] in live:
                 hashes[part] ^= hashed(rkey + record[CHECKSUM])
 
     def add_stored(self, stored: list[bytes], records: list[bytes]) -> None:
-        """Takes raw rows of the engine, in the order of their storage keys. A worker calls it."""
+        """Hashes raw rows of the engine, which are in the order of their storage keys."""
         hashed, newer, first = xxh3_64_intdigest, self.in_memory, 0
         while first < len(stored):
             group = stored[first][_GROUP]

@@ -136,12 +136,12 @@ class Walks:
         if not self._update_indexes(walk.start >> POSITION_BITS):
             self._unindexed.append(walk)
             return
-        if walk.page is None:
-            rows, upto = self._in_memory(walk)
-        elif isinstance(walk.page, PartHashes):
-            rows, upto = [], self._hash_memory(walk, walk.page)
-        else:
-            rows, upto = self._records_in_memory(walk, walk.page)
+        if isinstance(walk.page, PartHashes):  # The worker hashes the rows of memory, too.
+            walk.page.in_memory, upto = self._unsorted_records(walk)
+            self._queue.append((walk._replace(end=upto), []))
+            self._submit()
+            return
+        rows, upto = self._in_memory(walk) if walk.page is None else self._records_in_memory(walk, walk.page)
         if self.on_disk:
             self._queue.append((walk._replace(end=upto), rows))
             self._submit()
@@ -160,8 +160,8 @@ class Walks:
                     page.in_memory[rkey] = record
         return rows, upto
 
-    def _hash_memory(self, walk: _Walk, page: PartHashes) -> int:
-        """Gives the page about `limit` records of its slot, unsorted. Returns the position up to which these are complete."""
+    def _unsorted_records(self, walk: _Walk) -> tuple[Table, int]:
+        """Returns about `limit` records of one slot, and the position up to which they have all rows of the range."""
         records: Table = {}
         upto = walk.end
         for layer in self._layers():
@@ -170,8 +170,7 @@ class Walks:
                 rkeys, upto = self._indexes[id(table)].unsorted(walk.start, upto, walk.limit)
                 table = dict(zip(rkeys, map(table.__getitem__, rkeys), strict=True))
             records = table | records
-        page.add_memory(records, walk.live)
-        return upto
+        return records, upto
 
     def _in_memory(self, walk: _Walk) -> tuple[Rows, int]:
         layers, end = self._layers(), walk.end
@@ -262,8 +261,13 @@ class Walks:
         if self._queue and not self._walking:
             self._walking = True
             walk, rows = self._queue.popleft()
-            work = partial(self._engine.rows, walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
-            self._worker.submit(work, partial(self._merge, walk, rows))
+            self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows))
+
+    def _read(self, walk: _Walk) -> tuple[Rows, int]:
+        """Does the worker's share of a walk. Raises ReadFailed."""
+        if isinstance(walk.page, PartHashes):
+            walk.page.add_memory(walk.live)
+        return self._engine.rows(walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
 
     def _merge(self, walk: _Walk, in_memory: Rows, on_disk: tuple[Rows, int] | BaseException) -> None:
         self._walking = False
