@@ -85,6 +85,8 @@ class DictStore:
 
     writes_pages = False
     slow_sync_ms = 0
+    is_dropping = False
+    slow_drops = False  # They wait until the test calls `dropping`.
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -196,6 +198,20 @@ class DictStore:
 
     def flush_taken(self):
         return True
+
+    def drop_slots(self, slots, approve):
+        self.is_dropping = True
+        self.dropping = partial(self._drop, slots, approve)
+        if not self.slow_drops:
+            self.dropping()
+
+    def _drop(self, slots, approve):
+        self.is_dropping, dropped = False, set(approve(slots))
+        for rkey in [each for each in self.records if each[:BUCKET_BYTES] in self.live and not is_memory_row(each)]:
+            if slot_of_row(rkey) in dropped:
+                self.tree.apply(slot_of_row(rkey), rkey, self.records.pop(rkey)[:8], b"")
+                self.cold.discard(rkey)
+                self.damaged.discard(rkey)
 
     def append(self, chunks: Sequence[bytes]) -> int:
         if self.fail_next_append:

@@ -10,6 +10,7 @@ from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.peers.tally import Tally
 from ringwise.core.rebalancing import scheduler
+from ringwise.core.rebalancing.slot_proofs import SlotProofs
 from ringwise.core.repair import hash_responder
 from ringwise.core.repair.bootstrap import Bootstrap
 
@@ -50,3 +51,8 @@ def read_before_it_is_copied(patch: Patch) -> None:
     """Reads go to the new owner before it has the data."""
     patch.setattr(hash_responder, "BULK_KEYS", 4)
     patch.setattr(Bootstrap, "_has_enough", lambda _: True)
+
+
+def slot_is_dropped_without_a_proof(patch: Patch) -> None:
+    """An earlier owner takes each slot for proved."""
+    patch.setattr(SlotProofs, "prove", lambda _self, _job, roots, proved: proved.update(roots))

@@ -651,7 +651,10 @@ def purge_of_one_bucket_takes_another(patch: Patch) -> None:
     """T5: the purge of a flushed bucket also removes rows of the default one."""
     begin: Any = Purge.__init__
 
-    def beyond(self: Purge, *arguments: Any) -> None:
+    def beyond(self: Purge, *arguments: Any, slots: bytes = b"") -> None:
+        if slots:
+            begin(self, *arguments, slots=slots)
+            return
         *before, void, purged, failed, clock_ms = arguments
         begin(
             self, *before, [(bytes(6), b"\0\1" + bytes(4)), *void[void[0][0] == bytes(6) :]], purged, failed, clock_ms

@@ -4,6 +4,7 @@
     ─▶ the machine starts again a while later ─▶ the change has to end, and all checks of a history have to pass
 
 A durable step is a sync of the log, or a saved topology or identity. Each has two points: right before it, and right after it.
+The removal of dropped slots from the engine is one, too, whose second point is in its middle.
 All runs have the same seed, so they are the same up to the crash.
 """
 

@@ -5,7 +5,7 @@ dies earlier leaves nothing of the flush, as with the real engine. `get_many` an
 """
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -80,8 +80,12 @@ class Medium:
 class ModelEngine:
     """The `Engine` of a simulated process."""
 
-    def __init__(self, medium: Medium, is_cached: bool = False) -> None:
-        """`is_cached`: the event loop may read the rows of all buckets, and not only those of `btree`."""
+    def __init__(self, medium: Medium, is_cached: bool = False, on_step: Callable[[], None] = lambda: None) -> None:
+        """`is_cached`: the event loop may read the rows of all buckets, and not only those of `btree`.
+
+        `on_step` is called before and while it removes the rows of dropped slots. It may cut the power (crash_points.py).
+        """
+        self._on_step = on_step
         self._medium = medium
         self._is_cached = is_cached
         self._asked_now = 0
@@ -176,10 +180,15 @@ class ModelEngine:
         wanted.check(self.damage, start, upto)
         return run, upto
 
-    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
         keys = self._medium.sorted_keys()
         within = keys[bisect_left(keys, first.to_bytes(2, "big")) : bisect_left(keys, end.to_bytes(2, "big"))]
+        within = [key for key in within if not slots or slots[int.from_bytes(key[:2])]]
         dropped = [key for key in within if any(low <= key[2 : 2 + len(high)] < high for low, high in void)]
+        if slots and dropped:  # The B-tree needs several transactions for that.
+            self._on_step()
+            self._medium.write((key, b"") for key in dropped[: len(dropped) // 2 + 1])
+            self._on_step()
         self._medium.write((key, b"") for key in dropped)
         return len({key[:2] for key in dropped})
 

@@ -402,7 +402,7 @@ class Machine:
         self._identity = identity = open_identity(disk, self.member_name, rng.randbytes)
         identity.check_log()
         self._worker = VirtualWorker(self.later, rng, lambda: self.work_ms * rng.uniform(0.2, 2.0), self.begin_turn)
-        engine = ModelEngine(self.medium, is_cached=True)
+        engine = ModelEngine(self.medium, is_cached=True, on_step=partial(self.count_down, "step"))
         store = WitnessedStore(disk, engine, self._worker, self._store_config, self._clock_ms)
         store.witness, store.name = world.witness, self.name
         store.wall_ms = lambda: EPOCH_MS + LATEST_CLOCK_MS + int(world.scheduler.now_ms)

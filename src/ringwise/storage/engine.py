@@ -140,10 +140,11 @@ class Engine(Protocol):
         Pages are left out, and a record that cannot be read may be b"". Called in a worker. Raises ReadFailed.
         """
 
-    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
-        """Remove void rows from the slots first <= slot < end, and return how many ranges had some.
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
+        """Remove void rows from the slots first <= slot < end, and return how many ranges may have had some.
 
         A row is void if low <= prefix < high for one of the (low, high), which ascend. A crash may bring the rows back.
+        `slots` has a byte for each slot, 1 or 0; empty: all are meant. Such slots may get new rows after the next `reclaim`.
         Called in a worker, while other rows are read and flushed.
         """
 

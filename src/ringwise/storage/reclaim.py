@@ -111,6 +111,10 @@ class SpaceReclaimer:
     def is_running(self) -> bool:
         return self._next_slot < ALL_SLOTS
 
+    @property
+    def is_idle(self) -> bool:
+        return not (self._working or self.is_running)
+
     def submit(self) -> None:
         """Give the next job to the worker, if there is one."""
         if not self._working and self._next_slot < ALL_SLOTS:

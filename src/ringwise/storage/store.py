@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from operator import countOf
 from threading import get_ident
 from typing import TypeVar
@@ -28,7 +29,7 @@ from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_k
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
-from ringwise.core.local.interface import Backlog, LogFailed
+from ringwise.core.local.interface import Backlog, DropApproval, LogFailed
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
 from ringwise.storage.bulk.ingestion import Ingestion, StorePort
@@ -43,6 +44,7 @@ from ringwise.storage.memtable.checkpoints import Checkpoints
 from ringwise.storage.memtable.flush import Flush
 from ringwise.storage.memtable.purge import Purge, Ranges, VoidRows, void_test, without
 from ringwise.storage.memtable.records import Records, empty_tables
+from ringwise.storage.memtable.slot_drops import SlotDrops
 from ringwise.storage.pages.flush import PageFlush, Staging
 from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.pages.losses import LostCollections
@@ -170,7 +172,7 @@ class Store(Records, StoreLog):
         engine.pages.loop_thread = get_ident()
         self._unpurged = engine.pages.unpurged
 
-        replay = Replay(engine, self.tables, replayed)
+        replay = Replay(engine, self.tables, replayed, self._dropped.snapshot())
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
         self.stamp = replay.stamp  # the greatest one at the start; the clock goes on above it
@@ -186,7 +188,7 @@ class Store(Records, StoreLog):
         self._summaries.remains.bytes_max = int(config.cache_bytes * REMAINS_SHARE)
         head = rows.load(engine, self._summaries)
         self._summaries.deaths.now_ms = wall_of(self.stamp)
-        self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
+        self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.summarized())
         self._give_up_pressure = max(GIVE_UP_PRESSURE, self.pressure + GIVE_UP_GROWTH)
         self._scrub = Scrub(
             self._summaries, self._listings, head, config.scrub_interval_ms, self.budget.account(clock_ms), clock_ms
@@ -207,6 +209,17 @@ class Store(Records, StoreLog):
             self.conditions,
             clock_ms,
             self._rewrite_range,
+        )
+        self._drops = SlotDrops(
+            self._dropped,
+            self._summaries,
+            self._cache,
+            engine,
+            worker,
+            lambda: self.tables,
+            self._reads.restart,
+            self._space_kept,
+            clock_ms,
         )
         self._share_cache()
         self._resize_caches()
@@ -260,6 +273,14 @@ class Store(Records, StoreLog):
     def is_purging(self) -> bool:
         """Returns whether a purge is under way, and neither it nor a flush has failed."""
         return not (self._purge is None or self._purge.is_paused or self.failed or self.flush_fails)
+
+    def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
+        self._drops.request(slots, approve)
+        self._background_position = 0
+
+    @property
+    def is_dropping(self) -> bool:
+        return self._drops.is_active
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
         """Returns about the keys and the bytes of live incarnations. The keys are None if they are not counted yet."""
@@ -515,6 +536,7 @@ class Store(Records, StoreLog):
         is_settling = self._summaries.is_behind or not self._catch_up.is_done
         is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
         is_writing = self._flush or self._purge or self._checkpoints.waiting or self._reclaimer.is_running
+        is_writing = is_writing or self._drops.is_active
         return bool(is_settling or is_reading or is_writing or self.losses.is_preparing or self._cache.is_shrinking)
 
     def _run_slice(self, budget_ms: float) -> bool:
@@ -532,13 +554,16 @@ class Store(Records, StoreLog):
             self.losses.step(self.is_flushing)
             self._report_overload()
             self._resize_caches()
-            if self._catch_up.is_done:
+            if self._catch_up.is_done and not self._drops.is_emptying:
                 self._scrub.step()
                 self._page_scrub.step()
         if self.losses.holds_flushes:
             return False
         flush = self._flush
         if flush is None:
+            while self._drops.step():
+                if self._clock_ms() >= deadline_ms:
+                    return True
             if self._purge is None:
                 self._reclaim()
             elif self._purge_some(self._purge, deadline_ms):
@@ -550,6 +575,8 @@ class Store(Records, StoreLog):
                 return False
             if not self._settle_until(deadline_ms, 0):
                 return True
+            if self._drops.holds_flush(bool(self._checkpoints.waiting), self._staged_slots()):
+                return False
             flush = self._freeze()
         if flush.failed:
             if self._purge is not None and self._purge_some(self._purge, deadline_ms):  # it may make the room
@@ -597,6 +624,7 @@ class Store(Records, StoreLog):
             or (self._summaries.deaths.unflushed + self._summaries.parked.unflushed) * DEATH_BYTES
             >= self._memtable_bytes_max
             or self._scrub.needs_flush
+            or self._drops.needs_flush
         )
         if not due and self._has_room(share):
             return False  # nearly always, and `busy` takes some microseconds
@@ -635,6 +663,12 @@ class Store(Records, StoreLog):
     def _freeze(self) -> Flush:
         """Begin a flush. It includes records that are put and not yet appended in this turn; they will also be replayed."""
         self._flush_due = False
+        if self._drops.needs_flush:
+            with suppress(LogFailed):  # `failed` tells it, and the node then approves nothing.
+                self._log.append([_NO_ROWS])  # The position names a flush (S6), and this may be the second in a row.
+            self._drops.begin_flush(
+                bool(self._checkpoints.waiting), self._staged_slots() | self._free_list.staged_slots()
+            )
         self._checkpoints.begin_flush()
         self._frozen_records, self._frozen_removed = self._frozen_records + self._logged_records, self._removed
         self._frozen_ms, self._logged_records = self._clock_ms(), 0
@@ -642,6 +676,7 @@ class Store(Records, StoreLog):
         self._catch_up.give_up()
         assert not (self._summaries.unsettled or self._summaries.written_rkeys)
         summaries = rows.FrozenSummaries(self._summaries, self._scrub.freeze(self.position))
+        dropped = self._dropped.freeze()
         self._frozen, self.tables = self.tables, self._spare_tables or empty_tables()
         self._spare_tables = []
         self._has_older = self._walks.on_disk = True
@@ -668,7 +703,7 @@ class Store(Records, StoreLog):
         self._flush = Flush(
             self._frozen,
             ingested,
-            summaries.runs,
+            lambda: chain(summaries.runs(), filter(None, [dropped])),
             pages,
             self.position,
             self._engine,
@@ -678,6 +713,10 @@ class Store(Records, StoreLog):
             partial(self._flushed, pages.lost),
         )
         return self._flush
+
+    def _staged_slots(self) -> set[int]:
+        """Returns the slots of which the next flush writes rows that the memtable lacks."""
+        return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
     def _shrink(self, revisions_bytes_max: int, slot: int, rkey: bytes) -> None:
         """Of a collection that was flushed. Its stored pages and its revisions would fill the next memtable at once."""
@@ -703,6 +742,7 @@ class Store(Records, StoreLog):
         if error is not None:  # memory and log still have everything
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
             self._checkpoints.fail(error)
+            self._drops.end_reclaiming(False)
             if not (isinstance(error, FlushFailed) and error.is_damage):
                 self.conditions.set(
                     "flush_failed",
@@ -755,12 +795,15 @@ class Store(Records, StoreLog):
 
     def _reclaim(self) -> None:
         removed = self._removed, self._summaries.shrunk_bytes
-        if not self.failed and self._reclaimer.is_due(*removed, self._log.size_bytes, self.tables):
+        is_wanted = self._drops.wants_space and self._reclaimer.is_idle
+        may_begin = not (self.failed or self._drops.is_active)
+        if may_begin and (is_wanted or self._reclaimer.is_due(*removed, self._log.size_bytes, self.tables)):
             self._begin_reclaiming()
         self._reclaimer.submit()
 
     def _begin_reclaiming(self) -> None:
         self.end_segment()
+        self._drops.begin_reclaiming()
         begin = partial(self._reclaimer.begin, self._removed, self._summaries.shrunk_bytes)
         self.checkpoint(lambda: None, partial(self._delete_pages, begin))
 
@@ -802,6 +845,7 @@ class Store(Records, StoreLog):
         )
 
     def _space_returned(self) -> None:
+        self._flush_due |= self._drops.end_reclaiming(True)
         if self._purge is None:  # Otherwise the failure may be that of the purge, whose end clears the condition.
             self.conditions.clear("space_kept")
 

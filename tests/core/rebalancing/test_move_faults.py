@@ -15,7 +15,12 @@ from msgspec import structs
 from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 from tests.core.transcript import plays_as_written
-from tests.sim.move_faults import earlier_owner_counts_alone, new_owner_counts_alone, read_before_it_is_copied
+from tests.sim.move_faults import (
+    earlier_owner_counts_alone,
+    new_owner_counts_alone,
+    read_before_it_is_copied,
+    slot_is_dropped_without_a_proof,
+)
 from tests.sim.planted import Patch
 
 from ringwise.core.cluster import slot_moves
@@ -184,6 +189,7 @@ FAULTS: list[tuple[Callable[[Patch], None], Scene]] = [
     (read_before_it_is_copied, partial(write_that_the_reader_missed, 1)),
     (two_owners_move_at_once, partial(write_that_the_reader_missed, 2)),
     (surplus_copy_is_deleted_unasked, partial(plays_as_written, "moves/only_an_earlier_owner_has_the_write")),
+    (slot_is_dropped_without_a_proof, partial(plays_as_written, "moves/only_an_earlier_owner_has_the_write")),
     (hint_for_an_earlier_owner_is_forgotten, partial(plays_as_written, "moves/only_a_fallback_node_has_the_write")),
     (tombstone_of_a_moving_slot_is_collected, deletion_that_the_new_owner_missed),
 ]

@@ -73,6 +73,7 @@ def test_surplus_copies_wait_for_slots_that_are_copied_but_not_for_ever(monkeypa
     monkeypatch.setattr(surplus_copies, "SETTLE_MS", 0.0)
     monkeypatch.setattr(surplus_copies, "SETTLE_SPREAD_MS", 0.0)
     monkeypatch.setattr(copy_search, "PAGE_KEYS", 2)
+    monkeypatch.setattr(surplus_copies, "POSTPONE_MS", 0.0)  # All slots go key by key.
     cluster = Cluster(config=FAST)
     write(cluster, cluster.nodes[0], 100)
     new = add(cluster)

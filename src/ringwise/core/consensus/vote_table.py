@@ -167,6 +167,10 @@ class VoteTable(NodeProtocol):
         """Returns the slot of each lane with pending changes."""
         return [each.slot for each in self.pending.values()] + [each.slot for each in self.joint.pending()]
 
+    def voted_slots(self) -> list[int] | None:
+        """Returns the slot of each lane with votes or pending changes, or None while the votes are being loaded."""
+        return [each.slot for each in self.groups.values()] + self.pending_slots() if self.is_loaded else None
+
     def keys_in_use(self) -> list[bytes] | None:
         """The row keys of the open steps, as far as their holders have told them; None if a start has lost some."""
         groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]

@@ -211,6 +211,10 @@ class HintedHandoff(NodeProtocol):
         present = self._topology.current_member
         return [present(target) or target for target, hints in self._owners.items() if rkey in hints.sequences]
 
+    def row_keys(self) -> list[bytes]:
+        """Returns the row keys that have hints, or whose copies are about to be deleted."""
+        return [*self.unneeded, *(rkey for hints in self._owners.values() for rkey in hints.sequences)]
+
     def waiting_for(self) -> dict[NodeId, int]:
         """The number of hints for each owner."""
         waiting: dict[NodeId, int] = {}

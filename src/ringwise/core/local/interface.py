@@ -25,6 +25,7 @@ T = TypeVar("T")
 READS_AT_ONCE = 8
 
 NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
+DropApproval: TypeAlias = Callable[[Sequence[int]], Sequence[int]]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
 HashesCallback: TypeAlias = Callable[[list[int]], None]
 # (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
@@ -259,6 +260,16 @@ class Store(Protocol):
 
     def flush_taken(self) -> bool:
         """Returns whether all taken records are on the disk. If not, they are flushed soon."""
+
+    def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
+        """Removes all rows of some slots that the Merkle tree covers, unread (T4). Call it only if no drop is under way.
+
+        `approve` gets those of the slots that the store can drop now, and returns those that it is to drop in the same step.
+        """
+
+    @property
+    def is_dropping(self) -> bool:
+        """Returns whether a drop is under way. After its end, no crash brings its rows back."""
 
     def append(self, chunks: Sequence[bytes]) -> int:
         """Appends to the commit log, and returns its new end. Raises LogFailed, and then `failed` is set."""

@@ -320,6 +320,20 @@ class HashesReply(Answer, frozen=True, tag=11):
     refused: int  # 0, or why there is no answer
 
 
+class GetRoots(_Request, frozen=True, tag=240):
+    """Asks an owner for its Merkle roots of slots that the sender has left (core/rebalancing/slot_proofs.py)."""
+
+    slots: list[int]
+
+
+class RootsReply(Answer, frozen=True, tag=241):
+    """Has two roots for each slot of the request. One that is not known is 0."""
+
+    present: list[int]
+    handover: list[int]  # The owner had these when the asker left.
+    refused: int
+
+
 class GetDigests(_Request, frozen=True, tag=12):
     """Asks for about `limit` rows of all buckets with start <= position < end, with their digests.
 

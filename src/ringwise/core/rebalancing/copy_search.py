@@ -75,11 +75,8 @@ class CopySearch(NodeProtocol):
     def _search(self, wanted: bytes) -> None:
         """Returns when no copy is left in the slots for which `wanted` has a 1."""
         self._wait_for_turn()
-        last_request, pauses, failures = self._peers.last_id, Pauses(), count(1)
-        while self._peers.has_pending(
-            last_request
-        ):  # an owner that misses such a write gets it from the copy here (R4)
-            self._job.pause()
+        self._wait_for_writes()
+        pauses, failures = Pauses(), count(1)
         for keys in ranges_of_slots(list(compress(range(ALL_SLOTS), wanted))):
             while keys:
                 began_ms = self._now.now_ms
@@ -93,6 +90,12 @@ class CopySearch(NodeProtocol):
                 else:
                     self._job.sleep(RETRY_MS)
                 self._wait_for_turn()
+
+    def _wait_for_writes(self) -> None:
+        """Waits for the requests that are under way. An owner that misses such a write gets it from the copy here (R4)."""
+        last_request = self._peers.last_id
+        while self._peers.has_pending(last_request):
+            self._job.pause()
 
     def _next_page(self, keys: Range, failures: Iterator[int]) -> tuple[list[tuple[bytes, bytes]], int]:
         """Returns row keys with their digests, and the position behind them. `failures` counts those of the whole search."""

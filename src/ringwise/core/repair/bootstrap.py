@@ -156,6 +156,8 @@ class Bootstrap(NodeProtocol):
 
     def _copy(self) -> None:
         self.donors, self._synced_from = {}, None
+        while self._store.is_dropping:  # The slots may have come back before their old rows are gone.
+            self.job.sleep(RETRY_MS)
         round_slots = ROUND_SLOTS_FIRST
         while not self._has_enough():
             for replicas, slots in self.slots.items():

@@ -212,17 +212,21 @@ class BtreeEngine:
         self._note_peak()
         self.position, self._state = position, state
 
-    def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
+    def occupied(
+        self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b""
+    ) -> list[tuple[bytes, bytes]]:
         with self._reading(end.to_bytes(2, "big")) as entries:
-            return occupied_ranges(entries, wanted, first)
+            return occupied_ranges(entries, wanted, first, slots)
 
-    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
         try:
-            ranges = self.occupied(void, first, end)
+            ranges = self.occupied(void, first, end, slots)
         except ReadFailed:  # with a damaged key, a range could have rows of other buckets: so this space stays in use
+            if slots:  # Their rows have to stay hidden.
+                raise
             return 0
         count = len(ranges)
-        if end >= ALL_SLOTS:  # a dictionary has parts of the values, so it goes with the last of them
+        if end >= ALL_SLOTS and not slots:  # a dictionary has parts of the values, so it goes with the last of them
             ranges += [(_DICTIONARY_KEY + low, _DICTIONARY_KEY + high) for low, high in void]
             for prefix in list(self._compressors):
                 if any(low <= prefix < high for low, high in void):
@@ -308,14 +312,17 @@ class BtreeEngine:
         """One transaction. Ranges that are empty leave the list."""
         with self._transaction() as transaction:
             cursor = transaction.cursor()
+            low, high = ranges[-1]
+            cursor.set_range(low)
             for _ in range(TRANSACTION_ROWS):
+                if low <= cursor.key() < high:
+                    cursor.delete()  # It moves on to the next entry. Behind the last one, the key is empty.
+                    continue
+                ranges.pop()
+                if not ranges:
+                    return
                 low, high = ranges[-1]
-                if cursor.set_range(low) and low <= cursor.key() < high:
-                    cursor.delete()
-                else:
-                    ranges.pop()
-                    if not ranges:
-                        return
+                cursor.set_range(low)
 
     @contextmanager
     def _transaction(self) -> Iterator[Any]:

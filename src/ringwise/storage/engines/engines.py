@@ -205,8 +205,8 @@ class Engines:
         """Returns the ranges of storage keys that `drop` would remove, in ascending order. Raises ReadFailed."""
         return sorted({each for engine in self._all for each in engine.occupied(wanted, first, end)})
 
-    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
-        return sum(engine.drop(void, first, end) for engine in self._all)
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
+        return sum(engine.drop(void, first, end, slots) for engine in self._all)
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
         self.lsm.reclaim(first, end)

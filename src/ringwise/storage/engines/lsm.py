@@ -160,6 +160,8 @@ class LsmEngine:
         self._is_damaged = False  # as far as reads have seen
         self.damage = Damage()
         self._dropped: list[tuple[bytes, bytes]] = []  # ranges that may be only in RocksDB's memtable
+        # These are such ranges of dropped slots. None may be lost before its flush, and none repeated after it (T4).
+        self._dropped_slots: list[tuple[bytes, bytes]] = []
         # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
         self._position, self._stamp, self.btree_position = self._read_meta()
         self.sizes = RecordSizes()
@@ -297,30 +299,35 @@ class LsmEngine:
         wanted.check(self.damage, start, upto)
         return run, upto
 
-    def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
+    def occupied(
+        self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b""
+    ) -> list[tuple[bytes, bytes]]:
         with self._iterate(end.to_bytes(2, "big")) as keys:
-            return occupied_ranges(keys, wanted, first)
+            return occupied_ranges(keys, wanted, first, slots)
 
-    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
         if not first and (self._must_reopen or (self._number(ERRORS) and not self._is_damaged)):
             # Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
             self._reopen(pause=True)
-        try:
-            ranges = self.occupied(void, first, end)
-        except ReadFailed:  # rows that cannot be read can still be removed
-            slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
-            ranges = [(slot + low, slot + high) for slot in slots for low, high in void]
+        ranges = None
+        if not slots or len(void) > 1:  # Otherwise each slot has rows in its one range.
+            with suppress(ReadFailed):  # Rows that cannot be read can still be removed.
+                ranges = self.occupied(void, first, end, slots)
+        if ranges is None:
+            meant = [slot.to_bytes(2, "big") for slot in range(first, end) if not slots or slots[slot]]
+            ranges = [(slot + low, slot + high) for slot in meant for low, high in void]
         with self._lock, self._noting_damage():
             for low, high in ranges:
                 self._db.delete_range(low, high, self._unlogged)
-            self._dropped += ranges
+            (self._dropped_slots if slots else self._dropped).extend(ranges)
         return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
         with self._reclaim_lock, self._lock, self._noting_damage():
             try:
-                flushed = len(self._dropped)
+                flushed, flushed_slots = len(self._dropped), len(self._dropped_slots)
                 self._db.flush()
+                del self._dropped_slots[:flushed_slots]
                 # A compaction that meets damage would end all writing, so this space stays in use.
                 if not self._is_damaged:
                     del self._dropped[:flushed]
@@ -480,7 +487,7 @@ class LsmEngine:
             self._compactions.start_if_room()
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
-        """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""
+        """It forgets void ranges that are not flushed. If the database does not open, it serves reads until the next try."""
         if free_bytes(self._path) < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         with self._lock.exclusive():
@@ -491,6 +498,8 @@ class LsmEngine:
                 while_closed()
                 self._remove_half_config()
                 self._open(read_only=False)
+                for low, high in self._dropped_slots:
+                    self._db.delete_range(low, high, self._unlogged)
                 self._compact_if_room()
             except Exception:  # rocksdict raises bare Exception
                 self._open(read_only=True)

@@ -7,6 +7,7 @@ it was made (its base), and is merged with any other. A patch of a large string 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
@@ -39,7 +40,15 @@ from ringwise.storage.pages.reader import LOST, Fork
 class Replay:
     """It begins with the rows of an unfinished flush (S6), which are older than the log."""
 
-    def __init__(self, engine: Engine, tables: list[dict[bytes, bytes]], fork: Fork | None = None) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        tables: list[dict[bytes, bytes]],
+        fork: Fork | None = None,
+        is_dropped: Callable[[int, bytes], bool] | None = None,
+    ) -> None:
+        """`is_dropped` accepts the rows that count as absent from the engine (slot_drops.py)."""
+        self._is_dropped = is_dropped
         self._fork = fork or Fork()  # of the heads in the log
         self._engine = engine
         self._tables = tables
@@ -87,6 +96,14 @@ class Replay:
         self.stamp = max(self.stamp, int.from_bytes(stamp, "big"))
         self.records += len(columns.slots)
         self.size_bytes += len(chunk)
+
+    def summarized(self) -> dict[bytes, bytes]:
+        """Returns the records that the summaries have of replayed rows, as far as the engine has others."""
+        is_dropped = self._is_dropped
+        if is_dropped is None:
+            return self.unfinished
+        rows = ((slot, rkey) for slot, table in enumerate(self._tables) for rkey in table)
+        return self.unfinished | {rkey: b"" for slot, rkey in rows if is_dropped(slot, rkey)}
 
     def _lose(self, slot: int, rkey: bytes, fault: PageUnreadable) -> None:
         """From here on, the record is a damaged one (`_read_now`)."""
@@ -160,6 +177,8 @@ class Replay:
         The damaged record is later fetched from so many other owners that nothing is missing (S4). But if the disk does not
         answer, the node must not start: the disk may answer later, and then the record would lack the delta.
         """
+        if self._is_dropped is not None and self._is_dropped(slot, rkey):
+            return b""
         try:
             (record,) = self._engine.get_many([key := storage_key(slot, rkey)])
         except BlockDamaged:

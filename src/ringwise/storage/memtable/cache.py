@@ -19,6 +19,7 @@ SHARD_BYTES = 2 * 1024 * 1024
 ENTRY_BYTES = 260  # what CPython spends on an entry: two objects' headers, the dictionary's cell and the list's node
 EXCESS_BYTES_MAX = 8 * 1024 * 1024  # within a turn
 SHRINK_BYTES_MAX = 1024 * 1024  # two milliseconds
+DROPPED_AT_ONCE = 512  # entries that are looked at: under a millisecond
 
 
 class RecordCache:
@@ -126,11 +127,17 @@ class RecordCache:
                 self._on_evicted(rkey)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        """Remove the entries with void row keys, one shard in each step. This is no eviction."""
+        """Remove the entries with void row keys, in short steps. This is no eviction."""
         for shard in filter(None, self._shards):
-            for rkey in filter(is_void, list(shard)):
-                self._remove(shard, rkey)
-            yield
+            rkeys = list(shard)
+            for at in range(0, len(rkeys), DROPPED_AT_ONCE):
+                for rkey in filter(is_void, rkeys[at : at + DROPPED_AT_ONCE]):
+                    self._remove(shard, rkey)
+                yield
+
+    def forget_pinned(self, is_void: Callable[[bytes], bool]) -> None:
+        """Removes the evicted records of void row keys, which stay pinned."""
+        self.pinned.update(dict.fromkeys(filter(is_void, self.pinned)))
 
     def _remove(self, shard: OrderedDict[bytes, bytes], rkey: bytes) -> None:
         record = shard.pop(rkey, None)

@@ -95,6 +95,10 @@ class ColdReads:
         self._compared = 0  # heads
         self.flushes = 0  # that have ended; the store counts them
 
+    def restart(self) -> None:
+        """Makes the reads and listings that are under way begin again, as after a flush."""
+        self.flushes += 1
+
     def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
         if self._callback_count >= self._queue_max:
             return False

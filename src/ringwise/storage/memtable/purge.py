@@ -10,6 +10,8 @@ part of much data, the usual compactions give back their space.
 Nobody reads these void rows, and no new ones are written. So a purge may take its time, and needs no log record. A crash may
 bring rows back that were removed. The next start purges again, because the topology document tells it which rows are void.
 
+The rows of dropped slots go the same way (T4), but later writes of these slots are not void. slot_drops.py keeps them apart.
+
 A purge leaves out the rows that are *held* for a snapshot (S13).
 One that fails, as on a full disk, begins again with the engine after a pause.
 """
@@ -23,7 +25,7 @@ from itertools import chain, compress
 from math import inf
 from operator import itemgetter
 
-from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memtable.cache import RecordCache
@@ -65,6 +67,11 @@ def without(ranges: Ranges, prefixes: Iterable[bytes]) -> Ranges:
     return parts
 
 
+def rewrite_pays(engine: Engine, removed_bytes: float) -> bool:
+    """Returns whether the space of removed rows is worth a rewrite of all files."""
+    return engine.table_bytes <= max(REWRITE_BYTES, REWRITE_FACTOR * removed_bytes)
+
+
 class VoidRows:
     """Where the engine may have void rows, and about their size."""
 
@@ -96,7 +103,11 @@ class Purge:
         on_memory_purged: Callable[[], None],
         on_failed: Callable[[BaseException], None],
         clock_ms: Callable[[], float],
+        *,
+        slots: bytes = b"",
     ) -> None:
+        """`slots` has a 1 for each slot in which the ranges are void, and the caller then reclaims the space. Empty means all."""
+        self._slots = slots
         self._clock_ms = clock_ms
         self._pause_ms = PAUSE_MS
         self._due_ms = clock_ms()
@@ -137,11 +148,12 @@ class Purge:
             first -= first % SLOTS_OF_A_JOB
             self._next_slot = first + SLOTS_OF_A_JOB
             self._working = True
-            self._worker.submit(partial(self._engine.drop, self._void, first, self._next_slot), self._job_done)
+            drop = partial(self._engine.drop, self._void, first, self._next_slot, self._slots)
+            self._worker.submit(drop, self._job_done)
         elif self._rows.is_dropped:
             self._rows.is_dropped = False
             self._working = True
-            pays = self._engine.table_bytes <= max(REWRITE_BYTES, REWRITE_FACTOR * self._rows.size_bytes)
+            pays = not self._slots and rewrite_pays(self._engine, self._rows.size_bytes)
             self._worker.submit(partial(self._engine.reclaim, 0, ALL_SLOTS if pays else 0), self._job_done)
         else:
             self.ended = True
@@ -157,10 +169,14 @@ class Purge:
             self._rows.is_dropped |= bool(dropped_ranges)
 
     def _purge_memory(self) -> Iterator[None]:
-        is_void = void_test(self._void)
+        is_in_ranges, slots = void_test(self._void), self._slots
+        is_void = (lambda rkey: slots[slot_of_row(rkey)] == 1 and is_in_ranges(rkey)) if slots else is_in_ranges
         for tables in self._layers():
             yield from self._purge_tables(tables, is_void)
         yield from self._cache.drop(is_void)
+        if slots:  # They may come back, and their keys with them.
+            self._cache.forget_pinned(is_void)
+            yield from self._engine.pages.cache.drop(lambda key: slots[int.from_bytes(key[:2])] == 1)
 
     def _purge_tables(self, tables: Tables, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         for slot in compress(range(len(tables)), tables):

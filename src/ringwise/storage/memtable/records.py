@@ -41,6 +41,7 @@ from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.engines.memory import MemoryEngine
 from ringwise.storage.memtable.cache import SHARDS, RecordCache
 from ringwise.storage.memtable.cold_reads import ColdReads
+from ringwise.storage.memtable.dropped_rows import DroppedRows
 from ringwise.storage.summaries.deaths import NO_SECOND, PARKED, DeathIndex
 from ringwise.storage.summaries.due_records import DueRecords
 from ringwise.storage.summaries.expiries import Expiries
@@ -62,8 +63,8 @@ class Records:
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
-        "__dict__", "_aside", "_has_older", "_lost", "_memory_buckets", "_written_before", "_written_records",
-        "_written_rkeys", "_written_slots", "tables",
+        "__dict__", "_aside", "_dropped", "_has_older", "_lost", "_memory_buckets", "_written_before",
+        "_written_records", "_written_rkeys", "_written_slots", "tables",
     )  # fmt: skip
 
     def __init__(
@@ -77,6 +78,7 @@ class Records:
     ) -> None:
         self._engine = engine
         self._lost = engine.pages.lost  # only the memtable counts for these keys (pages/losses.py)
+        self._dropped = DroppedRows(engine)  # and for these rows (slot_drops.py)
         self._worker = worker
         self.writes_pages = False
         self.tables = empty_tables()  # the memtable
@@ -95,7 +97,7 @@ class Records:
         self.removed_members = 0
         self._reads = ColdReads(engine, readers, self._cache, self._peek, cold_queue_max, self._convert)
         self._ingested = IngestedLayers()
-        self._walks = Walks(engine, worker, self.layers, self._has_older, self._ingested)
+        self._walks = Walks(engine, worker, self.layers, self._has_older, self._ingested, self._dropped)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
         self._summaries = summaries = Summaries(
@@ -152,7 +154,7 @@ class Records:
     def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
         """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
         tables = self.tables
-        if self._frozen or self._lost or self._memory_buckets or not self._has_older:
+        if self._frozen or self._lost or self._dropped.slots or self._memory_buckets or not self._has_older:
             return list(map(self._peek, slots, rkeys))
         records = self._cache.peek_many(slots, rkeys)
         records = [tables[slot].get(rkey, older) for slot, rkey, older in zip(slots, rkeys, records, strict=True)]
@@ -477,6 +479,8 @@ class Records:
     def _find_older(self, slot: int, rkey: bytes) -> bytes | None:
         if self._lost and storage_key(slot, rkey) in self._lost:
             return None
+        if self._dropped.slots and self._dropped.has(slot, rkey):
+            return b""
         if self._frozen:
             record = self._frozen[slot].get(rkey)
             if record is not None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable, Iterator
 from threading import Lock
 
 from ringwise.core.data.collections.pages import Page
-from ringwise.storage.memtable.cache import SHRINK_BYTES_MAX
+from ringwise.storage.memtable.cache import DROPPED_AT_ONCE, SHRINK_BYTES_MAX
 
 ENTRY_BYTES = 400  # what CPython spends on a page without entries, and on its key
 
@@ -55,6 +56,15 @@ class PageCache:
         if key in self._pages:
             with self._lock:
                 self.bytes -= self._pages.pop(key, (None, 0))[1]
+
+    def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
+        """Removes the pages with void storage keys, in short steps."""
+        with self._lock:
+            keys = list(self._pages)
+        for at in range(0, len(keys), DROPPED_AT_ONCE):
+            for key in filter(is_void, keys[at : at + DROPPED_AT_ONCE]):
+                self.remove(key)
+            yield
 
     def _evict(self) -> None:
         while self.bytes > self.bytes_max and len(self._pages) > 1:

@@ -62,6 +62,10 @@ class FreeList:
         """About the space of these."""
         return sum(len(each.numbers) for each in self.unused(now_ms)) * PAGE_BYTES
 
+    def staged_slots(self) -> set[int]:
+        """Returns the slots in which an unpublished state has stored pages."""
+        return {int.from_bytes(each.prefix[:2]) for each in self.freed if isinstance(each.pin(), Fork)}
+
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
         """What a flush writes that leaves this list."""
         if not freed:

@@ -88,6 +88,19 @@ class ExpiredKeys:
                 self._groups[name] = b""
                 self._changed.add(name)
 
+    def clear_rows(self, is_void: Callable[[int, bytes], bool]) -> Iterator[None]:
+        """Takes away the marks that `is_void` accepts by their slot and their bucket, one group in each step."""
+        for name in list(self._groups):
+            group, prefix = self._groups.get(name, b""), name[:BUCKET_BYTES]
+            kept, void = bytearray(), bytearray()
+            for slot, at in zip(iter_unpack(">H10x", group), range(0, len(group), MARK_BYTES), strict=True):
+                (void if is_void(slot[0] % ALL_SLOTS, prefix) else kept).extend(group[at : at + MARK_BYTES])
+            if void:
+                self._groups[name] = bytes(kept)
+                self._changed.add(name)
+                self._count(prefix, bytes(void), -1)
+            yield
+
     def load(self, key: bytes, group: bytes) -> None:
         """Takes a row of the engine."""
         name, group = key[len(KEYS) :], group[: len(group) // MARK_BYTES * MARK_BYTES]

@@ -45,6 +45,7 @@ from ringwise.storage.bulk.ingested import IngestedLayers
 from ringwise.storage.bulk.wanted_rows import KeyIterator
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.memtable.dropped_rows import DroppedRows
 from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
 
@@ -87,8 +88,10 @@ class Walks:
         layers: Callable[[], list[list[Table]]],
         on_disk: bool,
         ingested: IngestedLayers,
+        dropped: DroppedRows,
     ) -> None:
         self._ingested = ingested
+        self._dropped = dropped
         self._engine = engine
         self._worker = worker
         self._layers = layers  # the tables of memory, by slot
@@ -261,7 +264,7 @@ class Walks:
         if self._queue and not self._walking:
             self._walking = True
             walk, rows = self._queue.popleft()
-            self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows))
+            self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows, self._dropped.snapshot()))
 
     def _read(self, walk: _Walk) -> tuple[Rows, int]:
         """Does the worker's share of a walk. Raises ReadFailed."""
@@ -269,7 +272,13 @@ class Walks:
             walk.page.add_memory(walk.live)
         return self._engine.rows(walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
 
-    def _merge(self, walk: _Walk, in_memory: Rows, on_disk: tuple[Rows, int] | BaseException) -> None:
+    def _merge(
+        self,
+        walk: _Walk,
+        in_memory: Rows,
+        was_dropped: Callable[[int, bytes], bool] | None,
+        on_disk: tuple[Rows, int] | BaseException,
+    ) -> None:
         self._walking = False
         self._submit()
         if isinstance(on_disk, ReadFailed):
@@ -278,6 +287,8 @@ class Walks:
         if isinstance(on_disk, BaseException):
             raise on_disk  # a bug
         rows, upto = on_disk
+        for is_dropped in filter(None, (was_dropped, self._dropped.snapshot())):
+            rows = [row for row in rows if not is_dropped(row[0] >> POSITION_BITS, row[1])]
         rows = self._without_removed(walk, rows)
         if in_memory:
             rows = list(dict.fromkeys(sorted(rows + in_memory[: bisect_left(in_memory, (upto, b""))])))
@@ -463,7 +474,9 @@ def _behind(group: bytes) -> bytes:
     return (int.from_bytes(group, "big") + 1).to_bytes(len(group), "big")
 
 
-def occupied_ranges(keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int) -> list[tuple[bytes, bytes]]:
+def occupied_ranges(
+    keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int, slots: bytes = b""
+) -> list[tuple[bytes, bytes]]:
     """The void ranges of storage keys that have rows, from slot `first` to the end of the iterator (see `Engine.drop`)."""
     ranges: list[tuple[bytes, bytes]] = []
     highs = [high for _, high in void]
@@ -472,7 +485,11 @@ def occupied_ranges(keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], firs
         stored = keys.key()
         slot, prefix = stored[:2], stored[2 : 2 + BUCKET_BYTES]
         at = bisect_right(highs, prefix)  # the first range that ends behind the key
-        if at == len(void):
+        if slots and not slots[number := int.from_bytes(slot)]:
+            if (following := slots.find(1, number)) < 0:
+                break
+            keys.seek(following.to_bytes(2) + void[0][0])
+        elif at == len(void):
             keys.seek((int.from_bytes(slot, "big") + 1).to_bytes(2, "big") + void[0][0])
         elif prefix < void[at][0]:
             keys.seek(slot + void[at][0])

@@ -1,0 +1,243 @@
+"""Drops whole slots from the store without reading their rows (T4). core/rebalancing/slot_proofs.py says when that is allowed.
+
+    WEIGHING    takes as many of the slots as one drop may have                    in slices
+    WAITING     a flush empties the memtable of their rows, if it has some
+    the drop    the next flush begins: the node approves, and the rows are hidden  one step of the event loop
+    FLUSHING    that flush stores which rows are hidden (dropped_rows.py)
+    PURGING     they leave the cache, the summaries and the engine (purge.py)      in slices, and in the worker
+    afterwards  the engine rewrites its files, if that pays (reclaim.py)
+
+To its readers and writers, the store has lost all rows of the slots in that one step. Later writes of the slots go into the
+memtable as usual. Hints and the rows of `memory` buckets stay, because no Merkle root tells of them.
+
+Invariants
+* At the drop, the memtable has no row of the slots. So the log above the position of that flush has none from before the drop,
+  and a replay brings none back.
+* The engine loses no row before that flush has ended. A crash until then undoes the whole drop. After a later one, the rows
+  are still hidden, and the start goes on with the purge. So nobody sees a head whose pages are gone.
+* While rows are hidden, no flush begins that has a new row among them. So the purge removes only rows from before the drop.
+  A checkpoint waits, too, so no snapshot has a part of a slot.
+* The summaries of the slots are unknown from the drop until they are emptied. If a write or a crash comes in between, the scrub
+  makes them anew (S9). The expiry index may keep stale entries, and the free list absent pages. Neither does any harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import compress
+
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_btree_row, is_memory_row
+from ringwise.core.local.counts import SIZE_AT
+from ringwise.core.local.interface import DropApproval
+from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.memtable.cache import RecordCache
+from ringwise.storage.memtable.dropped_rows import DroppedRows
+from ringwise.storage.memtable.purge import RUN_ROWS, Purge, Ranges, Tables, VoidRows, rewrite_pays, void_test, without
+from ringwise.storage.summaries.bucket import SlotSummary
+from ringwise.storage.summaries.summaries import Summaries
+
+SLOTS_MAX = 4096  # The step of the drop takes about a microsecond for each.
+BTREE_BYTES_MAX = 256 * 1024 * 1024  # The B-tree deletes row by row, and a flush may have to wait for that.
+QUIET_MS = 1_000.0  # Another drop may follow, and one rewrite of the files serves both.
+
+
+@dataclass(slots=True)
+class _Request:
+    approve: DropApproval
+    sizes: dict[int, int] = field(default_factory=dict)  # It has the bytes of each slot that was weighed.
+    is_weighed: bool = False
+    has_waited: bool = False  # for a flush of its rows
+
+
+class SlotDrops:
+    """Makes the drops of one store, one at a time."""
+
+    def __init__(
+        self,
+        dropped: DroppedRows,
+        summaries: Summaries,
+        cache: RecordCache,
+        engine: Engine,
+        worker: Worker,
+        memtable: Callable[[], Tables],
+        restart_reads: Callable[[], None],
+        on_failed: Callable[[BaseException], None],
+        clock_ms: Callable[[], float],
+    ) -> None:
+        """`restart_reads` makes the reads and listings that are under way begin again."""
+        self._dropped = dropped
+        self._summaries = summaries
+        self._cache = cache
+        self._engine = engine
+        self._worker = worker
+        self._memtable = memtable
+        self._restart_reads = restart_reads
+        self._on_failed = on_failed
+        self._clock_ms = clock_ms
+        self._request: _Request | None = None
+        self._steps: Iterator[None] = iter(())
+        self._purge: Purge | None = None
+        self.is_emptying = False  # The summaries of dropped slots are about to be emptied, so the scrub waits.
+        self._ended_ms = clock_ms()
+        self._reclaiming_bytes = 0  # The present rewrite of the files gives these back.
+        if dropped.slots:
+            self._begin_purge(self._forget_marks())
+
+    @property
+    def is_active(self) -> bool:
+        return self._request is not None or self._purge is not None
+
+    @property
+    def needs_flush(self) -> bool:
+        return self._request is not None and self._request.is_weighed
+
+    def request(self, slots: Sequence[int], approve: DropApproval) -> None:
+        """Implements `Store.drop_slots`."""
+        assert not self.is_active
+        self._request = _Request(approve)
+        self._steps = self._weigh(self._request, slots[:SLOTS_MAX])
+
+    def step(self) -> bool:
+        """Does a little work, while no flush is under way. Returns whether there is more to do before the next flush."""
+        for _ in self._steps:
+            return True
+        if (purge := self._purge) is None:
+            return False
+        if purge.step():
+            return True
+        purge.submit()
+        if purge.ended:
+            self._purge, self._ended_ms = None, self._clock_ms()
+            self._dropped.hide(b"", ())
+            self._restart_reads()
+        return False
+
+    def holds_flush(self, is_checkpoint: bool, staged: Collection[int]) -> bool:
+        """Returns whether a flush has to wait for the purge. Beside the memtable, it would write to the `staged` slots."""
+        slots = self._dropped.slots
+        if not slots:
+            return False
+        if is_checkpoint or any(slots[slot] for slot in staged):
+            return True
+        return bool(self._slots_with_rows(compress(range(ALL_SLOTS), slots), self._dropped.ranges))
+
+    def begin_flush(self, is_checkpoint: bool, staged: Collection[int]) -> None:
+        """Makes the drop that waits, if it can. All rows are settled, and the `staged` slots have rows beside the memtable."""
+        request = self._request
+        if request is None or not request.is_weighed or is_checkpoint:
+            return
+        ranges = self._hashed_ranges()
+        written = self._slots_with_rows(iter(request.sizes), ranges)
+        if written and not request.has_waited:
+            request.has_waited = True
+            return
+        self._request = None
+        slots = request.approve([slot for slot in request.sizes if slot not in written and slot not in staged])
+        if slots:
+            self._hide(slots, ranges)
+            size_bytes = sum(map(request.sizes.__getitem__, slots))
+            self._dropped.unreclaimed_bytes += size_bytes
+            self._summaries.shrunk_bytes += size_bytes
+            self.is_emptying = True
+            self._begin_purge(self._empty_summaries(slots))
+
+    # -- space
+
+    @property
+    def wants_space(self) -> bool:
+        """Returns whether the engine should rewrite its files now."""
+        size_bytes = self._dropped.unreclaimed_bytes - self._reclaiming_bytes
+        if not size_bytes or self.is_active or self._clock_ms() < self._ended_ms + QUIET_MS:
+            return False
+        return rewrite_pays(self._engine, size_bytes)
+
+    def begin_reclaiming(self) -> None:
+        self._reclaiming_bytes = 0 if self._purge is not None else self._dropped.unreclaimed_bytes
+
+    def end_reclaiming(self, has_succeeded: bool) -> bool:
+        """Returns whether a flush has to store that the space is back."""
+        size_bytes, self._reclaiming_bytes = self._reclaiming_bytes * has_succeeded, 0
+        self._dropped.unreclaimed_bytes -= size_bytes
+        return size_bytes > 0
+
+    # -- private
+
+    def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
+        btree_bytes = 0
+        for slot in slots:
+            request.sizes[slot] = 0
+            for prefix, bucket in self._summaries.buckets.items():
+                if (entry := bucket.entries.get(slot)) is not None and not is_memory_row(prefix):
+                    size_bytes = max(0, bucket.packed_counts[entry] >> SIZE_AT)
+                    request.sizes[slot] += size_bytes
+                    btree_bytes += size_bytes * is_btree_row(prefix)
+            if btree_bytes >= BTREE_BYTES_MAX:
+                break
+            yield
+        request.is_weighed = True
+
+    def _hashed_ranges(self) -> Ranges:
+        """Returns ranges of prefixes in which each row is void or in the Merkle tree. A slot needs few range tombstones so."""
+        summaries = self._summaries
+        future = [
+            prefix for prefix, each in summaries.buckets.items() if not (each.is_void or prefix in summaries.live)
+        ]
+        return without([(bytes(BUCKET_BYTES), HINTS.prefix)], [*future, *filter(is_memory_row, summaries.live)])
+
+    def _slots_with_rows(self, slots: Iterator[int], ranges: Ranges) -> set[int]:
+        """Returns those of the slots in which the memtable has a row of the ranges."""
+        tables, is_in_ranges = self._memtable(), void_test(ranges)
+        return {slot for slot in slots if tables[slot] and any(map(is_in_ranges, tables[slot]))}
+
+    def _hide(self, slots: Sequence[int], ranges: Ranges) -> None:
+        mask = bytearray(ALL_SLOTS)
+        for slot in slots:
+            mask[slot] = 1
+            self._summaries.doubt(slot)
+        self._dropped.hide(bytes(mask), ranges)
+        for unwritten in self._summaries.remains.reading:
+            unwritten.clear()
+        self._restart_reads()
+
+    def _begin_purge(self, steps: Iterator[None]) -> None:
+        dropped, rows = self._dropped, VoidRows()
+        rows.slots[:] = dropped.slots
+        self._steps = steps
+        self._purge = Purge(
+            list,  # The memtable has only rows from after the drop.
+            self._cache,
+            self._engine,
+            self._worker,
+            rows,
+            dropped.ranges,
+            lambda: None,
+            self._on_failed,
+            self._clock_ms,
+            slots=dropped.slots,
+        )
+
+    def _forget_marks(self) -> Iterator[None]:
+        """Removes what tombstone collection remembers of the rows."""
+        remains, has = self._summaries.remains, self._dropped.has
+        rkeys = list(remains.by_row)
+        for at in range(0, len(rkeys), RUN_ROWS):
+            remains.strike_out([rkey for rkey in rkeys[at : at + RUN_ROWS] if has(slot_of_row(rkey), rkey)])
+            yield
+        yield from self._summaries.expired.clear_rows(has)
+
+    def _empty_summaries(self, slots: Sequence[int]) -> Iterator[None]:
+        """Saves the scrub the slots that nobody has written since the drop. No further flush begins before this has ended."""
+        yield from self._forget_marks()
+        summaries, is_hidden = self._summaries, self._dropped.has
+        for slot in slots:
+            is_written = any(not rkey.startswith(HINTS.prefix) for rkey in self._memtable()[slot])
+            if not (is_written or self._engine.damage.lost):
+                for prefix in filter(partial(is_hidden, slot), list(summaries.buckets)):
+                    if slot in (bucket := summaries.buckets[prefix]).entries:
+                        summaries.add(slot, prefix, SlotSummary().minus(bucket.of(slot)))
+                summaries.unknown[slot], summaries.tree.ready[slot] = 0, 1
+            yield
+        self.is_emptying = False
