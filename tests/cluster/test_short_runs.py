@@ -88,5 +88,10 @@ def test_a_join_is_measured():
     assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1", "now: # keys"))
 
 
+@pytest.mark.skipif(not has_history(), reason="the earlier release is not in this clone")
+def test_the_deletion_of_moved_copies_is_measured():
+    assert all(figures_of("checks.drop_speed --megabytes 2 --data large --engines lsm --writes 50", "now: # copies"))
+
+
 def test_a_join_is_measured_with_several_buckets():
     assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1 --buckets 20", "20 buckets: # keys"))
