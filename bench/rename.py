@@ -3,14 +3,15 @@
     python -m bench.rename OTHER/src [--only board,hash] [--members 50000] [--nodes 3] [--tagged] [--pairs 3]
 
 Both versions take turns. A collection is renamed to and fro, through one node after another, and its target exists. The
-processor time is that of all nodes, until they are quiet again. Then the same happens while one client writes to the source, and
-another to the target, each a hundred times a second. The table has medians, and their ratio.
+processor time is that of all nodes, until they are quiet again. Then the same happens while one client adds members to the
+source, and another to the target, each up to a hundred a second. The table has medians, and their ratio.
 """
 
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import count
 from pathlib import Path
 from statistics import median
 from threading import Event
@@ -24,6 +25,7 @@ from bench.pages import PYTHON
 from bench.processor_time import FILL_MEMBERS, VALUE, Words, send, start
 
 WRITE_INTERVAL_S = 0.01
+_new_numbers = count(10**9)
 
 
 class Kind(NamedTuple):
@@ -52,13 +54,13 @@ def fill(system: System, kind: Kind, key: str, members: int) -> None:
     send(system.ports[:1], lines, 4 if kind.at_once > 1 else 200, 0)
 
 
-def longest_wait_s(port: int, line: Words, is_over: Event) -> float:
-    """Repeats a write until `is_over` is set, and returns the longest time that one has taken."""
+def longest_wait_s(port: int, key: str, kind: Kind, is_over: Event) -> float:
+    """Adds one member, and further ones until `is_over` is set, and returns the longest time that one has taken."""
     longest_s = 0.0
     with client_of(port) as client:
-        while not is_over.wait(WRITE_INTERVAL_S):
+        while not (longest_s and is_over.wait(WRITE_INTERVAL_S)):
             began_s = time.monotonic()
-            client.execute_command(*line)
+            client.execute_command(kind.add, key, *kind.member(next(_new_numbers)))
             longest_s = max(longest_s, time.monotonic() - began_s)
     return longest_s
 
@@ -66,13 +68,12 @@ def longest_wait_s(port: int, line: Words, is_over: Event) -> float:
 def rename(system: System, kind: Kind, source: str, target: str, turn: int, is_busy: bool) -> tuple[float, float]:
     """Returns the seconds of processor time, and the longest wait of a writer, or else that of the RENAME."""
     port, *others = [system.ports[(turn + at) % len(system.ports)] for at in range(3)]
-    lines = [(kind.add, key, *kind.member(0)) for key in (source, target)]
-    call(port, *lines[1])
-    count = call(port, kind.count, source)
+    call(port, kind.add, target, *kind.member(0))
+    size = call(port, kind.count, source)
     system.settle()
     before_s, is_over = system.cpu_seconds(), Event()
     with ThreadPoolExecutor(2) as pool:
-        waits = pool.map(partial(longest_wait_s, is_over=is_over), others, lines if is_busy else ())
+        waits = pool.map(partial(longest_wait_s, kind=kind, is_over=is_over), others, [source, target] * is_busy)
         began_s = time.monotonic()
         try:
             call(port, "RENAME", source, target)
@@ -81,7 +82,7 @@ def rename(system: System, kind: Kind, source: str, target: str, turn: int, is_b
         waited_s = max(waits, default=time.monotonic() - began_s)
     system.settle()
     used_s = system.cpu_seconds() - before_s
-    if call(port, kind.count, target) < count:
+    if call(port, kind.count, target) < size:
         raise BenchmarkError(f"{system.title} has lost members of {source}")
     return used_s, waited_s
 

@@ -13,14 +13,18 @@ from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consensus.agreement import Agreement
-from ringwise.core.data.collections import building, collection_sync, tree
+from ringwise.core.data.collections import amending, building, collection_sync, tree
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
+from ringwise.core.data.merging.versions import merge
 from ringwise.core.data.record import order
+from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.fibers import Cancelled, wait
 from ringwise.core.leases.exclusion import Exclusions
+from ringwise.core.operations.copy_sources import source_in
+from ringwise.core.operations.large_copy import NOT_STAGED, content_of
 from ringwise.core.transactions import orders
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.holders import Holders
@@ -421,6 +425,49 @@ def test_a_node_without_the_source_makes_one_mirror_although_that_changes(monkey
     mirrors = counted(monkeypatch, Transfer, "join_mirror")
     cluster.ask("ZINCRBY a 7 m0")
     assert finish() == "OK" and cluster.ask("ZSCORE b m0") == "7" and not mirrors
+
+
+def concurrent_records(*lines):
+    """Returns the records that these lines leave under the keys a, b, …, to be merged as those of one key."""
+    cluster, records = Copies("plain", 3), []
+    for node, key, line in zip(cluster.nodes, "abc", lines, strict=False):
+        cluster.ask(line.replace("$a", key), node)
+        cluster.wait(10)
+        records.append(node.store.records[node.bucket.row_key(key.encode())])
+    return records
+
+
+def test_a_group_of_an_amended_stream_delivers_an_entry_that_has_appeared_below_its_cursor():
+    first, other = concurrent_records(TYPES["stream"][0], "XADD $a 0-5 f late")
+    actor, further, body = bytes(16), b"\1" * 16, building.Growing.empty("\0x")
+    for part in building.build(content := content_of("\0x", first, 0), actor, 1, 10**6):
+        body = body.with_part(actor, part)
+    for amendment in amending.amend(content.source, body.vector, source_in("\0x", merge(first, other), 0), further, 1):
+        body = amending.amended(body, further, amendment)
+    stream = stream_in(body.body(), 0)
+    assert next(stream.undelivered(stream.group(b"g"))).value.endswith(b"late")
+
+
+def test_a_copy_is_not_amended_if_the_cut_of_its_source_has_changed():
+    deleted, board = concurrent_records("SET $a 1;DEL $a", BOARD)
+    before, after = (source_in("\0z", each, 0) for each in (board, merge(board, deleted)))
+    assert amending.can_amend(before, before) and not amending.can_amend(before, after)
+
+
+def test_a_target_that_has_seen_the_first_body_refuses_the_amended_one(monkeypatch):
+    """It would take the members that both bodies have for removed ones."""
+    cluster, amend = Copies("tagged", 3), copying.amend
+
+    def amend_after_a_placement(*given):
+        for node in cluster.nodes:
+            (node.store.records[node.bucket.row_key(b"{k}b")],) = node.bucket.staged.values()
+        return amend(*given)
+
+    monkeypatch.setattr(copying, "amend", amend_after_a_placement)
+    cluster.ask(BOARD)
+    finish = cluster.begin_copy("RENAME $a $b")
+    cluster.ask("ZADD $a 1 new")
+    assert NOT_STAGED in finish() and cluster.ask("ZCARD $a") == COUNT + 1
 
 
 def test_an_amendment_drops_the_last_expiry_of_a_hash():
