@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from contextlib import closing
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from tests.storage.fakes import ManualWorker, MemoryDisk, chunk, record
@@ -16,6 +16,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of, slot_o
 from ringwise.core.data.keys import HINTS, BucketIncarnation, first_incarnation, key_of, storage_key
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.hashes import hash_set
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.sim.engine import ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.engines import Engines
@@ -31,6 +32,10 @@ EXPIRED = Write(b"v", expiry_ms=NOW_MS + 1)
 @pytest.fixture(autouse=True)
 def few_jobs(monkeypatch):
     monkeypatch.setattr(purge, "SLOTS_OF_A_JOB", ALL_SLOTS // 2)
+
+
+def failing_purges():
+    return patch.object(ModelEngine, "drop", side_effect=OSError("no space left on device"))
 
 
 class Donor(Machine):
@@ -173,10 +178,9 @@ def test_a_slot_that_is_written_just_before_the_drop_is_left_out():
     donor.has_only(GONE + KEPT)
 
 
-def test_other_flushes_go_on_while_the_purge_fails_but_a_checkpoint_waits(monkeypatch):
+def test_other_flushes_go_on_while_the_purge_fails_but_a_checkpoint_waits():
     donor, seen = Donor(), []
-    with monkeypatch.context() as patch:
-        patch.setattr(ModelEngine, "drop", Mock(side_effect=OSError("no space left on device")))
+    with failing_purges():
         donor.drop()
         donor.until(lambda: any(each.name == "space_kept" for each in donor.conditions.all()))
         flushes = donor.medium.flushes
@@ -190,17 +194,45 @@ def test_other_flushes_go_on_while_the_purge_fails_but_a_checkpoint_waits(monkey
     assert seen == [{slot_of(b"kept").to_bytes(2)}]
 
 
-def test_a_read_from_before_the_drop_does_not_bring_its_record_back():
-    donor = Donor()
+def test_a_checkpoint_that_waits_already_comes_before_the_drop():
+    donor, seen = Donor(), []
     donor.flush_memtable()
-    donor.open()
+    donor.drop()
+    donor.store.checkpoint(lambda: dropped_rows.KEY in donor.medium.summaries, seen.append)
+    donor.finish()
+    assert seen == [False] and donor.approved
+
+
+def test_a_replay_takes_the_hidden_rows_for_absent():
+    donor = Donor()
+    with failing_purges():
+        donor.drop()
+        donor.until(lambda: any(each.name == "space_kept" for each in donor.conditions.all()))
+        flushes = donor.medium.flushes
+        donor.begin_a_flush()
+        donor.until(lambda: donor.medium.flushes > flushes and not donor.store.is_flushing)
+        slot, rkey = donor.row(GONE[0])
+        donor.store.append([encode_chunk([slot], [rkey], [bytes(9)], [new := record(b"logged as a delta is")])])
+        donor.open()
+        donor.until(lambda: donor.store.tree.ready[SLOT])
+    assert donor.get(GONE[0]) == new
+    donor.time_ms += purge.PAUSE_MS
+    donor.finish()
+    donor.has_only([GONE[0], *KEPT])
+
+
+def test_a_read_of_a_hidden_row_does_not_bring_it_back():
+    donor = Donor()
+    donor.open()  # The store no longer knows that memory has the whole slot.
     donor.work()
+    donor.drop()
+    donor.until(lambda: donor.approved and not donor.store.is_flushing)
     donor.store.load(*donor.row(GONE[0]), lambda: None)
     donor.store.end_turn()
-    donor.worker.run()
+    donor.worker.run(-1)
     done, result = donor.worker.results.pop()
-    donor.drop()
-    donor.finish()
+    assert result[0]
+    donor.until(lambda: not donor.store.is_dropping)
     done(result)
     donor.has_only(KEPT)
 
@@ -265,6 +297,7 @@ def test_the_files_are_rewritten_also_after_a_crash(monkeypatch):
 
 def large_hash(engine, path):
     paged = PagedStore(engine, path)
+    paged.store.set_live_buckets([paged.rkey[:6]], [], [])
     paged.apply(hash_set, *fields(b"old"))
     paged.flush()
     assert paged.stored_pages()
@@ -281,7 +314,6 @@ def test_a_large_collection_goes_with_its_pages_and_its_deltas(engine, rounds, t
     paged = large_hash(engine, tmp_path)
     paged.apply(hash_set, 0, b"field", b"only in the log")
     before = paged.find()[:8]
-    paged.store.set_live_buckets([paged.rkey[:6]], [], [])
     paged.store.drop_slots([paged.slot], list)
     paged.work(rounds)
     paged.crash()
@@ -303,11 +335,25 @@ def test_a_slot_with_staged_pages_is_left_out(tmp_path):
     assert state and not (approved or paged.store.is_dropping)
 
 
+def test_pages_that_are_staged_after_the_drop_stay(tmp_path):
+    paged, other, approved = large_hash("model", tmp_path), PagedStore("model", tmp_path), []
+    other.apply(hash_set, *fields(b"new"))
+    paged.store.drop_slots([paged.slot], lambda slots: approved.extend(slots) or slots)
+    with failing_purges():
+        paged.work(6)
+        staged = []
+        paged.store.stage(paged.slot, paged.rkey, other.find().trees, staged.append)
+        paged.work(6)
+    paged.work(40)
+    assert approved and staged and not paged.store.is_dropping and paged.stored_pages()
+
+
 @pytest.mark.parametrize("name", ["lsm", "btree"])
 def test_an_engine_drops_only_the_given_slots_and_keeps_their_later_rows(name, tmp_path):
+    """With so many similar values, the B-tree has a dictionary, which has to stay."""
     bucket = BucketIncarnation(1, first_incarnation(name))
     rows = {
-        storage_key(slot, bucket.row_key(b"%d" % n)): b"value %d" % n * 9 for slot in (0, 5, 6, 9) for n in range(700)
+        storage_key(slot, bucket.row_key(b"%d" % n)): b"value %d" % n * 15 for slot in (0, 5, 6, 9) for n in range(700)
     }
     slots = bytes(slot in (0, 6, 9) for slot in range(ALL_SLOTS))
     with closing(Engines(tmp_path)) as engine:

@@ -192,13 +192,22 @@ def test_only_a_hold_postpones_the_drop_for_long(obstacle, dropped_slots):
     assert cluster.ends_with(dropped_slots)
 
 
+def test_the_drop_waits_for_requests_that_are_under_way(monkeypatch):
+    cluster = Handover()
+    with monkeypatch.context() as patch:
+        patch.setattr(type(cluster.c.peers), "has_pending", lambda *_: True)
+        cluster.wait(1_000)
+        assert cluster.has_copy
+    assert cluster.ends_with(dropped_slots=1)
+
+
 def test_a_node_is_not_quiescent_before_the_drop_of_its_last_run_has_ended():
     cluster = Handover()
     assert cluster.ends_with(dropped_slots=1)
     cluster.c.store.is_dropping = True
     cluster.c = cluster.restart(cluster.c, 9000)
     cluster.heal()
-    cluster.wait(1_000)
+    cluster.wait(8_000)
     assert not cluster.c.surplus_copies.is_quiescent
     cluster.c.store.is_dropping = False
     cluster.until(cluster.is_quiescent)

@@ -550,6 +550,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "fill_received": node.bootstrap.received,
             "fill_received_bytes": node.bootstrap.received_bytes,
             "fill_unreadable": node.bootstrap.unreadable,
+            "slots_dropped": node.surplus_copies.dropped_slots,
             "reap_waiting": node.tombstones.waiting,
             "reap_waiting_per_minute": node.tombstones.backlog.per_minute.records,
             "reap_value_bytes": (node.tombstones.backlog.present or Waiting()).value_bytes,
