@@ -222,6 +222,7 @@ class FakeNode:
         self.relays: Any = NoRelays()
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
+        self.surplus_copies = SimpleNamespace(dropped_slots=0)
         self.restore: Any = None
         self.store = SimpleNamespace(backlog=Backlog(), budget=Budget(), find=lambda _slot, _rkey: None)
         self.tombstones: Any = NoReaping()
