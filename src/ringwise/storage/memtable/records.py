@@ -63,8 +63,9 @@ class Records:
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
-        "__dict__", "_aside", "_dropped", "_has_older", "_lost", "_memory_buckets", "_written_before",
-        "_written_records", "_written_rkeys", "_written_slots", "tables",
+        "__dict__", "_aside", "_cache", "_complete", "_complete_in", "_dropped", "_frozen", "_has_older", "_ingested",
+        "_lost", "_memory_buckets", "_reads", "_written_before", "_written_records", "_written_rkeys", "_written_slots",
+        "tables",
     )  # fmt: skip
 
     def __init__(
@@ -494,7 +495,8 @@ class Records:
             return record
         record = self._cache.get(slot, rkey)
         if record is None and (
-            self._complete[slot] or self._complete_in.get(rkey[:BUCKET_BYTES], self._complete)[slot]
+            self._complete[slot]
+            or (self._complete_in and self._complete_in.get(rkey[:BUCKET_BYTES], self._complete)[slot])
         ):
             return b""
         return record
