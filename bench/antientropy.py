@@ -58,10 +58,10 @@ class Pair(LockstepCluster[Store]):
         dots, value = DotSource(b"\x01" * 6, b"load"), b"x" * VALUE
         for number in range(count):
             key = b"key:%012d" % number
-            slot, rkey, record = slot_of(key), BUCKET.row_key(key), dots.put(b"", value, number + 1)
+            slot, row_key, record = slot_of(key), BUCKET.row_key(key), dots.put(b"", value, number + 1)
             for store in self.stores:
                 if number != count // 2 or store is self.stores[0]:
-                    store.put(slot, rkey, b"", record)
+                    store.put(slot, row_key, b"", record)
         for store in self.stores:
             store.fold(count)
 

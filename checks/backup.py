@@ -139,9 +139,9 @@ def differing_trees(saved: Path, restored: Path) -> tuple[int, int]:
 
     def roots(rows: Iterable[tuple[int, bytes, bytes]]) -> Sequence[int]:
         tree = MerkleTree()
-        for slot, rkey, record in rows:
-            if rkey[:BUCKET_BYTES] in live and not is_dead(record, now_ms):
-                tree.apply(slot, rkey, b"", record[:8])
+        for slot, row_key, record in rows:
+            if row_key[:BUCKET_BYTES] in live and not is_dead(record, now_ms):
+                tree.apply(slot, row_key, b"", record[:8])
         return tree.roots
 
     expected, owners = roots(records_in(backup)), nodes.document.owners()

@@ -138,7 +138,7 @@ class Machine:
             identity.begin(self._store.position, rng.randbytes)
         except StorageError as error:
             raise Violation(f"the node does not start: {error}") from error
-        self._store.set_live_buckets({rkey[:BUCKET_BYTES] for _, rkey in ROWS}, (), [])
+        self._store.set_live_buckets({row_key[:BUCKET_BYTES] for _, row_key in ROWS}, (), [])
         self._dots = DotSource(identity.node, identity.incarnation)
         self._waiting: list[Write] = []
         self._counts["torn ends"] += self._store.recovery.torn_bytes > 0
@@ -152,14 +152,14 @@ class Machine:
         self._check_summaries()
         self._last_turn_ms = scheduler.now_ms
         chunks, writes = [], []
-        for slot, rkey in rng.sample(ROWS, rng.randint(0, 2)):
+        for slot, row_key in rng.sample(ROWS, rng.randint(0, 2)):
             self._stamp += 1
-            old = self._writes[slot, rkey][-1].record
+            old = self._writes[slot, row_key][-1].record
             write = Write(self._dots.put(old, self._value(), self._stamp), rng.random() < self._awaited_share)
-            self._writes[slot, rkey].append(write)
+            self._writes[slot, row_key].append(write)
             writes.append(write)
-            store.put(slot, rkey, old[:8], write.record)
-            chunks.append(encode_chunk([slot], [rkey], [old[:8]], [write.record]))
+            store.put(slot, row_key, old[:8], write.record)
+            chunks.append(encode_chunk([slot], [row_key], [old[:8]], [write.record]))
         position = store.append(chunks)
         # The rule of core/turn_end.py, which the simulator tests with whole nodes.
         for write in writes:
@@ -206,7 +206,7 @@ class Machine:
         if store.tree.ready[slot]:
             store.settle(len(ROWS))
             records = {row[1]: writes[-1].record for row, writes in self._writes.items() if row[0] == slot}
-            root = reduce(xor, [term(rkey, record[:8]) for rkey, record in records.items()])
+            root = reduce(xor, [term(row_key, record[:8]) for row_key, record in records.items()])
             counts = store.counts(min(records)[:BUCKET_BYTES], bytes(slot) + b"\1" + bytes(ALL_SLOTS - slot - 1))
             if store.tree.roots[slot] != root or counts is None or counts.keys != sum(map(bool, records.values())):
                 raise Violation(f"the summary of slot {slot} is not that of its records")

@@ -188,7 +188,7 @@ def store(self, go_on=Part.commit):
 
 def along(self, frame, go_on=Decision._along):  # The voter would store the changes that come with the decision.
     changes = go_on(self, frame)
-    return changes[:1] if any(b"committed:" in each.rkey for each in changes) else changes
+    return changes[:1] if any(b"committed:" in each.row_key for each in changes) else changes
 
 Proposer._accept, Attempt.commit, Part.commit, Decision._along = accept, decide, store, along
 """

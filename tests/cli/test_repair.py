@@ -56,8 +56,8 @@ class Scene:
 
     def empty(self, number):
         store = self.cluster.stores[number]
-        for rkey, record in store.records.items():
-            store.tree.apply(slot_of_row(rkey), rkey, record[:8], b"")
+        for row_key, record in store.records.items():
+            store.tree.apply(slot_of_row(row_key), row_key, record[:8], b"")
         store.records.clear()
 
     def repair(self, *options):
@@ -211,8 +211,8 @@ def test_slots_that_a_peer_cannot_list_are_named(scene, digests, text):
 def test_a_record_that_cannot_be_fetched_is_named(scene):
     scene.empty(0)
     for store in scene.cluster.stores[1:]:
-        rkey = min(store.records)
-        store.records[rkey] = store.records[rkey][:-1] + b"\xff"
+        row_key = min(store.records)
+        store.records[row_key] = store.records[row_key][:-1] + b"\xff"
     told = scene.repair()
     assert told.exit_code == 1 and "1 slot with n2: one of the two could not read" in told.stderr
 

@@ -43,9 +43,10 @@ def test_one_command_undoes_a_flushall(cluster, tmp_path):
     (tmp_path / "backups").mkdir()
     run("backup", tmp_path / "backups")
     backup = Backup([Snapshot(path) for path in snapshots_in(tmp_path / "backups")])
-    assert {rkey[8:] for each in backup.snapshots.values() for _, _, rkey, _ in each.rows()} & {b"k", b"newer"} == {
-        b"newer"
-    }
+    assert {row_key[8:] for each in backup.snapshots.values() for _, _, row_key, _ in each.rows()} & {
+        b"k",
+        b"newer",
+    } == {b"newer"}
 
     line = [RINGWISE, "undo", "--port", str(cluster.port)]
     done = subprocess.run(line, input="y\n", capture_output=True, text=True, check=True)

@@ -102,22 +102,24 @@ def unflushed(directory, with_removals=False):
     with closing(OsDisk(directory, read_only=True)) as disk, closing(Engines(directory, read_only=True)) as engine:
         assert not engine.empty()
         read_log(disk, segments_of(disk), engine.position, chunks.append, repair=False)
-    rows = (zip(each.slots, each.rkeys, each.records, strict=True) for each in map(decode_chunk, chunks))
+    rows = (zip(each.slots, each.row_keys, each.records, strict=True) for each in map(decode_chunk, chunks))
     return [row for chunk in rows for row in chunk if row[2] or with_removals]
 
 
 def stored_transfers(directory, intents):
     """Asserts that only the undecided transfers lack a commit. Returns a transfer for each account that n1 to n3 have stored."""
-    rows = {rkey: slot for chunk in intents.values() for slot, rkey in zip(chunk.slots, chunk.rkeys, strict=True)}
+    rows = {
+        row_key: slot for chunk in intents.values() for slot, row_key in zip(chunk.slots, chunk.row_keys, strict=True)
+    }
     nodes = []
     for name in ("n1", "n2", "n3"):
         with closing(Engines(directory / name, read_only=True)) as engine:
-            flushed = engine.get_many([storage_key(slot, rkey) for rkey, slot in rows.items()])
-        logged = {rkey: written for _, rkey, written in unflushed(directory / name)}
+            flushed = engine.get_many([storage_key(slot, row_key) for row_key, slot in rows.items()])
+        logged = {row_key: written for _, row_key, written in unflushed(directory / name)}
         nodes.append(dict(zip(rows, flushed, strict=True)) | logged)
     stored = []
     for key, chunk in intents.items():
-        decisions, accounts = ([node[rkey] for node in nodes] for rkey in chunk.rkeys)
+        decisions, accounts = ([node[row_key] for node in nodes] for row_key in chunk.row_keys)
         assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
         stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
     return stored
@@ -128,21 +130,23 @@ def test_16d6f7f_has_left_large_collections_with_deltas_and_a_step_that_no_owner
     large = set()
     for name in ("n2", "n3"):  # n1 has flushed when it stopped
         rows = unflushed(tmp_path / name)
-        steps = [decode_row(written) for _, rkey, written in rows if STEPS in rkey and rkey.endswith(b"pending")]
+        steps = [
+            decode_row(written) for _, row_key, written in rows if STEPS in row_key and row_key.endswith(b"pending")
+        ]
         assert len(decode_chunk(steps[-1].changes).records) == 6
-        assert not any(rkey.startswith(PENDING.encode(), KEY_AT) for _, rkey, _ in rows)
+        assert not any(row_key.startswith(PENDING.encode(), KEY_AT) for _, row_key, _ in rows)
         with closing(Engines(tmp_path / name, read_only=True)) as engine:
-            for slot, rkey, written in rows:
-                if rkey.startswith(LARGE.encode(), KEY_AT) and written[record.FORM_AT] == record.DELTA:
-                    (flushed,) = engine.get_many([storage_key(slot, rkey)])
-                    large |= {rkey} if len(flushed) > 30_000 else set()
+            for slot, row_key, written in rows:
+                if row_key.startswith(LARGE.encode(), KEY_AT) and written[record.FORM_AT] == record.DELTA:
+                    (flushed,) = engine.get_many([storage_key(slot, row_key)])
+                    large |= {row_key} if len(flushed) > 30_000 else set()
     assert len(large) == 5 * len(DISK_BUCKETS)
 
 
 def test_d470ebeb_has_left_pages_intents_and_receipts(tmp_path):
     unpack(FIFTH, tmp_path)
     rows = [row for name in ("n2", "n3") for row in unflushed(tmp_path / name)]
-    large = {storage_key(slot, rkey) for slot, rkey, _ in rows if rkey.startswith(LARGE.encode(), KEY_AT)}
+    large = {storage_key(slot, row_key) for slot, row_key, _ in rows if row_key.startswith(LARGE.encode(), KEY_AT)}
     assert len(large) == 5 * len(DISK_BUCKETS)
     for directories in ("n?", "backups/*/n?-*"):
         paged = set()
@@ -152,26 +156,28 @@ def test_d470ebeb_has_left_pages_intents_and_receipts(tmp_path):
         assert paged == large, directories
 
     last = {
-        (name, rkey): written
+        (name, row_key): written
         for name in ("n2", "n3")
-        for _, rkey, written in unflushed(tmp_path / name, with_removals=True)
+        for _, row_key, written in unflushed(tmp_path / name, with_removals=True)
     }
-    votes = [decode_row(written).changes for (_, rkey), written in last.items() if written and STEPS in rkey]
+    votes = [decode_row(written).changes for (_, row_key), written in last.items() if written and STEPS in row_key]
     intents = [decode_chunk(each) for each in votes if each and intent_in(each)]
-    assert {key_of(each.rkeys[1]).decode() for each in intents} == set(BALANCES)
-    assert not {key_of(rkey).decode("latin-1") for _, rkey, _ in rows} & set(BALANCES), "no owner has stored a transfer"
+    assert {key_of(each.row_keys[1]).decode() for each in intents} == set(BALANCES)
+    assert not {key_of(row_key).decode("latin-1") for _, row_key, _ in rows} & set(BALANCES), (
+        "no owner has stored a transfer"
+    )
 
-    receipts = [versions.newest(written).value for _, rkey, written in rows if rkey.startswith(b"{queue", KEY_AT)]
+    receipts = [versions.newest(written).value for _, row_key, written in rows if row_key.startswith(b"{queue", KEY_AT)]
     assert any(b"job" in decode_receipt(each).reply for each in receipts)
 
 
 def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
     balances = unpack(SIXTH, tmp_path)["balances"]
-    logged = {rkey: written for _, rkey, written in unflushed(tmp_path / "n3", with_removals=True)}
-    votes = [decode_row(written).changes for rkey, written in logged.items() if written and STEPS in rkey]
+    logged = {row_key: written for _, row_key, written in unflushed(tmp_path / "n3", with_removals=True)}
+    votes = [decode_row(written).changes for row_key, written in logged.items() if written and STEPS in row_key]
     accepted = {each: decode_chunk(each) for each in votes if each}
     assert any(PENDING.encode() in each and len(chunk.records) == 6 for each, chunk in accepted.items())
-    intents = {key_of(chunk.rkeys[1]).decode(): chunk for each, chunk in accepted.items() if intent_in(each)}
+    intents = {key_of(chunk.row_keys[1]).decode(): chunk for each, chunk in accepted.items() if intent_in(each)}
     assert set(intents) == {key for key in balances if key.startswith("bulk-")} and len(intents) == 6
     assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
@@ -179,10 +185,12 @@ def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
 @pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
 def test_a_release_has_left_joint_votes_with_and_without_a_decision(release, tmp_path):
     balances = unpack(release, tmp_path)["balances"]
-    logged = {rkey: written for _, rkey, written in unflushed(tmp_path / "n3", with_removals=True)}
-    joint = [steps_in(JOINT, row) for rkey, row in logged.items() if row and rkey.startswith(STEPS + JOINT, KEY_AT)]
+    logged = {row_key: written for _, row_key, written in unflushed(tmp_path / "n3", with_removals=True)}
+    joint = [
+        steps_in(JOINT, row) for row_key, row in logged.items() if row and row_key.startswith(STEPS + JOINT, KEY_AT)
+    ]
     votes = [[decode_chunk(step.changes) for _, step in steps if step.changes] for steps in joint]
-    intents = {key_of(each.rkeys[1]).decode(): each for vote in votes for each in vote}
+    intents = {key_of(each.row_keys[1]).decode(): each for vote in votes for each in vote}
     assert set(intents) == {key for key in balances if key.startswith(("bulk-", "joint-"))}
     assert sorted(map(len, votes)) == [1] * 6 + [2] * 2, "a vote has both keys if they have the same owners"
     assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
@@ -192,10 +200,10 @@ def test_a_release_has_left_joint_votes_with_and_without_a_decision(release, tmp
 def test_a_release_has_left_remainders_of_which_one_hides_an_older_value(release, tmp_path):
     unpack(release, tmp_path)
     value, whole, last = fixtures.EXPIRED_VALUE.encode(), set(), {}
-    for slot, rkey, written in unflushed(tmp_path / "n3"):
-        if (key := key_of(rkey).decode("latin-1")) in REMAINDERS:
+    for slot, row_key, written in unflushed(tmp_path / "n3"):
+        if (key := key_of(row_key).decode("latin-1")) in REMAINDERS:
             whole |= {key} if value in written else set()
-            last[key] = storage_key(slot, rkey), written
+            last[key] = storage_key(slot, row_key), written
     assert whole == REMAINDERS.keys()
     assert not any(value in written for _, written in last.values())
     hidden_at, remainder = last[fixtures.HIDING]
@@ -237,7 +245,7 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
     rows = [row for node in nodes for row in unflushed(node.data)]
     assert {written[record.FORM_AT] for *_, written in rows} == FORMS[release]
     locks = {f"{FLUSHED}lock", f"{LOGGED}lock"} if since(SECOND, release) else set()
-    registers = {key_of(rkey).decode("latin-1") for _, rkey, written in rows if needs_conversion(written)}
+    registers = {key_of(row_key).decode("latin-1") for _, row_key, written in rows if needs_conversion(written)}
     assert locks <= registers or since(FIFTH, release)
     assert all(answers["hints"])
     for node in nodes:

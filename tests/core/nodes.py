@@ -66,14 +66,14 @@ class DictIngestion:
         if store.failed:
             raise LogFailed
         for key, record in zip(batch.keys, batch.records, strict=True):
-            slot, rkey = split_storage_key(key)
+            slot, row_key = split_storage_key(key)
             if not is_intact(record) or is_head(record):
-                others[rkey] = record[:8]
-            elif store.find(slot, rkey) == b"" and may_pass_the_log(record) and not is_memory_row(rkey):
-                store.put(slot, rkey, b"", record)
+                others[row_key] = record[:8]
+            elif store.find(slot, row_key) == b"" and may_pass_the_log(record) and not is_memory_row(row_key):
+                store.put(slot, row_key, b"", record)
                 stored.append(record)
-            elif store.find(slot, rkey) != record:
-                others[rkey] = record
+            elif store.find(slot, row_key) != record:
+                others[row_key] = record
         return Ingested(len(stored), sum(map(len, stored)), sorted(map(max_stamp, stored)), others)
 
     def take_collections(self, _limit):
@@ -108,7 +108,7 @@ class DictStore:
         self.live: frozenset[bytes] = frozenset()  # incarnations in force
         self.tree = MerkleTree()
         self.tree.clear()
-        self.position_of = cache(lambda rkey: position_of(slot_of_row(rkey), key_of(rkey)))
+        self.position_of = cache(lambda row_key: position_of(slot_of_row(row_key), key_of(row_key)))
         self.lifetime = cache(lifetime)
         self.looks_ms = {}  # when a dead record is due again
         self.victims: list[bytes] = []
@@ -125,51 +125,51 @@ class DictStore:
     def is_full(self):
         return self.overloaded
 
-    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
-        return None if rkey in self.cold or rkey in self.damaged else self.records.get(rkey, b"")
+    def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
+        return None if row_key in self.cold or row_key in self.damaged else self.records.get(row_key, b"")
 
-    def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
-        if rkey.startswith(HINTS.prefix):  # written unread: after a start, the same row may be on disk already
-            self.cold.discard(rkey)
+    def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
+        if row_key.startswith(HINTS.prefix):  # written unread: after a start, the same row may be on disk already
+            self.cold.discard(row_key)
         else:
-            assert rkey not in self.cold
-            assert base is None or base == self.records.get(rkey, b"")[:8]
-        if rkey[:BUCKET_BYTES] in self.live and not is_memory_row(rkey):
-            self.tree.apply(slot, rkey, self.records.get(rkey, b"")[:8], record[:8])
-        self.damaged.discard(rkey)
-        self.records[rkey] = record
+            assert row_key not in self.cold
+            assert base is None or base == self.records.get(row_key, b"")[:8]
+        if row_key[:BUCKET_BYTES] in self.live and not is_memory_row(row_key):
+            self.tree.apply(slot, row_key, self.records.get(row_key, b"")[:8], record[:8])
+        self.damaged.discard(row_key)
+        self.records[row_key] = record
         self.written += bool(record)
 
-    def peek_many(self, slots, rkeys):
-        return list(map(self.find, slots, rkeys))
+    def peek_many(self, slots, row_keys):
+        return list(map(self.find, slots, row_keys))
 
-    def remains(self, rkeys):
-        return [None] * len(rkeys)
+    def remains(self, row_keys):
+        return [None] * len(row_keys)
 
-    def read_remains(self, rkeys, until_ms, then):
+    def read_remains(self, row_keys, until_ms, then):
         then()
 
-    def remove_many(self, slots, rkeys, present):
-        for slot, rkey, record in zip(slots, rkeys, present, strict=True):
-            self.put(slot, rkey, record[:8], b"")
+    def remove_many(self, slots, row_keys, present):
+        for slot, row_key, record in zip(slots, row_keys, present, strict=True):
+            self.put(slot, row_key, record[:8], b"")
 
     def replace_many(
-        self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+        self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
         others = []
-        for i, (slot, rkey, base, record) in enumerate(zip(slots, rkeys, bases, records, strict=True)):
-            held = self.find(slot, rkey)
+        for i, (slot, row_key, base, record) in enumerate(zip(slots, row_keys, bases, records, strict=True)):
+            held = self.find(slot, row_key)
             if held is None or (held and held[:8] != base) or len(base) > 8:
                 others.append(i)
             else:
-                self.put(slot, rkey, (held or b"")[:8], record)
+                self.put(slot, row_key, (held or b"")[:8], record)
         return others
 
-    def take(self, slots, rkeys, records, in_haste):
+    def take(self, slots, row_keys, records, in_haste):
         self.position += 1
-        return self.replace_many(slots, rkeys, [b""] * len(rkeys), records)
+        return self.replace_many(slots, row_keys, [b""] * len(row_keys), records)
 
-    def stage(self, slot, rkey, trees, then):
+    def stage(self, slot, row_key, trees, then):
         self.compute(lambda: [type(each)(each.root, each.size, 0, each.snapshot) for each in trees], then)
 
     ingested_share = 0.0
@@ -183,9 +183,9 @@ class DictStore:
     def read_rows(self, slots, start):
         wanted = set(slots)
         rows = sorted(
-            (storage_key(slot, rkey), record + b"rot" if rkey in self.damaged else record)
-            for rkey, record in self.records.items()
-            if record and rkey[:BUCKET_BYTES] in self.live and (slot := slot_of_row(rkey)) in wanted
+            (storage_key(slot, row_key), record + b"rot" if row_key in self.damaged else record)
+            for row_key, record in self.records.items()
+            if record and row_key[:BUCKET_BYTES] in self.live and (slot := slot_of_row(row_key)) in wanted
         )
 
         def runs():
@@ -207,11 +207,11 @@ class DictStore:
 
     def _drop(self, slots, approve):
         self.is_dropping, dropped = False, set(approve(slots))
-        for rkey in [each for each in self.records if each[:BUCKET_BYTES] in self.live and not is_memory_row(each)]:
-            if slot_of_row(rkey) in dropped:
-                self.tree.apply(slot_of_row(rkey), rkey, self.records.pop(rkey)[:8], b"")
-                self.cold.discard(rkey)
-                self.damaged.discard(rkey)
+        for row_key in [each for each in self.records if each[:BUCKET_BYTES] in self.live and not is_memory_row(each)]:
+            if slot_of_row(row_key) in dropped:
+                self.tree.apply(slot_of_row(row_key), row_key, self.records.pop(row_key)[:8], b"")
+                self.cold.discard(row_key)
+                self.damaged.discard(row_key)
 
     def append(self, chunks: Sequence[bytes]) -> int:
         if self.fail_next_append:
@@ -224,16 +224,16 @@ class DictStore:
     def sync_soon(self) -> None:
         self.sync()
 
-    def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
-        self.waiting.append((rkey, then))
+    def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
+        self.waiting.append((row_key, then))
         return True
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
-        within = [(at, rkey) for rkey in self.records if start <= (at := self.position_of(rkey)) < end]
+        within = [(at, row_key) for row_key in self.records if start <= (at := self.position_of(row_key)) < end]
         if bucket:
-            names = sorted((at, key_of(rkey)) for at, rkey in within if rkey.startswith(bucket))
+            names = sorted((at, key_of(row_key)) for at, row_key in within if row_key.startswith(bucket))
         else:
-            names = sorted((at, rkey) for at, rkey in within if rkey[:BUCKET_BYTES] in self.live)
+            names = sorted((at, row_key) for at, row_key in within if row_key[:BUCKET_BYTES] in self.live)
         self.walks += 1
         named = (None, start) if self.fail_walks else cut(names, end, limit)
         if self.slow_walks:
@@ -247,8 +247,8 @@ class DictStore:
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         def named(names: list[tuple[int, bytes]] | None, upto: int) -> None:
-            listed = [rkey for _, rkey in names or [] if not wanted or wanted[slot_of_row(rkey)]]
-            then(None if names is None else [(rkey, self.records[rkey][:8]) for rkey in listed], upto)
+            listed = [row_key for _, row_key in names or [] if not wanted or wanted[slot_of_row(row_key)]]
+            then(None if names is None else [(row_key, self.records[row_key][:8]) for row_key in listed], upto)
 
         return self.names(b"", start, end, limit, named)
 
@@ -262,41 +262,47 @@ class DictStore:
         return self.digests(start, end, limit, b"", listed)
 
     def records_in(self, slot):
-        return sum(self.position_of(rkey) >> POSITION_BITS == slot for rkey in self.records)
+        return sum(self.position_of(row_key) >> POSITION_BITS == slot for row_key in self.records)
 
     def read_range(self, start, end, limit, wanted, bytes_max, then):
         def named(names, upto):
             page = RecordPage(bytes_max)
             rows = names and [row for row in names if not wanted or wanted[slot_of_row(row[1])]]
-            for _, rkey in rows or ():
-                page.in_memory[rkey] = self.records[rkey] + b"rot" if rkey in self.damaged else self.records[rkey]
+            for _, row_key in rows or ():
+                page.in_memory[row_key] = (
+                    self.records[row_key] + b"rot" if row_key in self.damaged else self.records[row_key]
+                )
             page.end(then, rows, upto)
 
         return self.names(b"", start, end, limit, named)
 
     def cached(self, start, end, limit, wanted, then):
         def listed(page, upto):
-            then(page and [(rkey, digest) for rkey, digest in page if digest and is_memory_row(rkey)], upto)
+            then(page and [(row_key, digest) for row_key, digest in page if digest and is_memory_row(row_key)], upto)
 
         return self.digests(start, end, limit, wanted, listed)
 
     def search(self, start, end, limit, wanted, accepts, then):
         def named(names: list[tuple[int, bytes]] | None, upto: int) -> None:
-            held = [(rkey, self.records[rkey]) for _, rkey in names or [] if wanted[slot_of_row(rkey)]]
-            then(None if names is None else [(rkey, record[:8]) for rkey, record in held if accepts(record)], upto)
+            held = [(row_key, self.records[row_key]) for _, row_key in names or [] if wanted[slot_of_row(row_key)]]
+            then(
+                None if names is None else [(row_key, record[:8]) for row_key, record in held if accepts(record)], upto
+            )
 
         return self.names(b"", start, end, limit, named)
 
-    def put_absent(self, slots, rkeys, records):
-        return self.replace_many(slots, rkeys, [b""] * len(rkeys), records)
+    def put_absent(self, slots, row_keys, records):
+        return self.replace_many(slots, row_keys, [b""] * len(row_keys), records)
 
     def with_keys(self, _bucket, _start, end, _limit):
         return bytearray(), end, {}
 
     def judge(self, bucket, start, end, limit, verdict, then, _wanted, _matches):
         def named(names, upto):
-            rkeys = [bucket + len(key).to_bytes(2) + key for _, key in names or ()]
-            judged = [(rkey, verdict(None if rkey in self.damaged else self.records[rkey])) for rkey in rkeys]
+            row_keys = [bucket + len(key).to_bytes(2) + key for _, key in names or ()]
+            judged = [
+                (row_key, verdict(None if row_key in self.damaged else self.records[row_key])) for row_key in row_keys
+            ]
             then(names and [each for each in judged if each[1]], upto)
 
         return self.names(bucket, start, end, limit, named)
@@ -308,9 +314,9 @@ class DictStore:
         if not self.tree.all_ready(wanted):
             return None
         own = [
-            counts.pack(rkey, record, lifetime(record))
-            for rkey, record in self.records.items()
-            if rkey.startswith(bucket) and (not wanted or wanted[slot_of_row(rkey)])
+            counts.pack(row_key, record, lifetime(record))
+            for row_key, record in self.records.items()
+            if row_key.startswith(bucket) and (not wanted or wanted[slot_of_row(row_key)])
         ]
         return counts.unpack(sum(own))
 
@@ -319,29 +325,29 @@ class DictStore:
 
     def counts_by_slot(self, bucket):
         packed = {}
-        for rkey, record in self.records.items():
-            if rkey.startswith(bucket):
-                slot = slot_of_row(rkey)
-                packed[slot] = packed.get(slot, 0) + counts.pack(rkey, record, lifetime(record))
+        for row_key, record in self.records.items():
+            if row_key.startswith(bucket):
+                slot = slot_of_row(row_key)
+                packed[slot] = packed.get(slot, 0) + counts.pack(row_key, record, lifetime(record))
         return packed, {}
 
     def due(self, question, then):
         """It has no index, and searches."""
         until_ms = question.until_ms
         rows = (
-            (rkey, record)
-            for rkey, record in self.records.items()
-            if self.looks_ms.get(rkey, 0) <= until_ms
-            and rkey[:BUCKET_BYTES] in self.live
+            (row_key, record)
+            for row_key, record in self.records.items()
+            if self.looks_ms.get(row_key, 0) <= until_ms
+            and row_key[:BUCKET_BYTES] in self.live
             and self.lifetime(record).due_ms <= until_ms
         )
         page = list(islice(rows, question.limit))
-        self.looks_ms.update((rkey, until_ms + question.pause_ms) for rkey, _ in page)
-        wanted = [(rkey, record) for rkey, record in page if question.wanted[slot_of_row(rkey)]]
-        for rkey, record in wanted if question.on_dead else ():
+        self.looks_ms.update((row_key, until_ms + question.pause_ms) for row_key, _ in page)
+        wanted = [(row_key, record) for row_key, record in page if question.wanted[slot_of_row(row_key)]]
+        for row_key, record in wanted if question.on_dead else ():
             if is_dead(record, until_ms):
-                question.on_dead(rkey, record)
-        accepted = [(rkey, record[:8]) for rkey, record in wanted if question.accepts(record)]
+                question.on_dead(row_key, record)
+        accepted = [(row_key, record[:8]) for row_key, record in wanted if question.accepts(record)]
         then(accepted, len(page), until_ms if len(page) == question.limit else NEVER)
 
     def watch_expiries(self, _buckets):
@@ -350,12 +356,12 @@ class DictStore:
     def find_expired(self, until_ms, then):
         if self.watched_second < until_ms // 1000:
             self.watched_second = until_ms // 1000
-            found = [(rkey, expiries_around(record, until_ms)) for rkey, record in self.records.items()]
-            then([(each.last_ms, rkey, each.what) for rkey, each in found if each.last_ms], until_ms)
+            found = [(row_key, expiries_around(record, until_ms)) for row_key, record in self.records.items()]
+            then([(each.last_ms, row_key, each.what) for row_key, each in found if each.last_ms], until_ms)
 
     backlog = Backlog()
     losses = SimpleNamespace(
-        number=0, to_refill=(), is_salvaging=False, is_healing=False, covers=lambda _slot, _rkey: False
+        number=0, to_refill=(), is_salvaging=False, is_healing=False, covers=lambda _slot, _row_key: False
     )
 
     def take_unpurged(self):
@@ -369,22 +375,22 @@ class DictStore:
     def set_memory_buckets(self, rules: object, fresh: object) -> None:
         """This store has no limit: it evicts the `victims`."""
 
-    def spill(self, slot, rkey):
+    def spill(self, slot, row_key):
         """The record stays where it is."""
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
         while self.victims:
-            if self.records.get(rkey := self.victims.pop()):
-                return slot_of_row(rkey), rkey, self.records[rkey]
+            if self.records.get(row_key := self.victims.pop()):
+                return slot_of_row(row_key), row_key, self.records[row_key]
         return None
 
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
     ) -> None:
         gone, self.live = self.live.difference(live), frozenset(live)
-        for rkey, record in self.records.items():
-            if rkey[:BUCKET_BYTES] in gone:
-                self.tree.apply(slot_of_row(rkey), rkey, record[:8], b"")
+        for row_key, record in self.records.items():
+            if row_key[:BUCKET_BYTES] in gone:
+                self.tree.apply(slot_of_row(row_key), row_key, record[:8], b"")
 
     def read_pages(self, job, then):
         self.compute(job, then)
@@ -404,21 +410,21 @@ class DictStore:
 
     def end_turn(self) -> bool:
         """Work of a worker is done in a later turn."""
-        jobs = [then for rkey, then in self.waiting if not rkey]
+        jobs = [then for row_key, then in self.waiting if not row_key]
         self.waiting = [each for each in self.waiting if each[0]]
         for job in jobs:
             job()
         return bool(jobs)
 
-    def pin(self, rkey: bytes, user: object = None) -> None:
+    def pin(self, row_key: bytes, user: object = None) -> None:
         """Nothing is evicted here."""
 
     unpin = pin
 
     def loaded(self) -> None:
         waiting, self.waiting = self.waiting, []
-        for rkey, then in waiting:
-            self.cold.discard(rkey)
+        for row_key, then in waiting:
+            self.cold.discard(row_key)
             then()
 
     def walked(self) -> None:

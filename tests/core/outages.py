@@ -38,4 +38,4 @@ def settle(cluster: Cluster) -> None:
 
 def rows_of_hints(cluster: Cluster, number: int) -> list[bytes]:
     records = cluster.stores[number].records
-    return [rkey for rkey, record in records.items() if rkey.startswith(BUCKET.prefix) and record]
+    return [row_key for row_key, record in records.items() if row_key.startswith(BUCKET.prefix) and record]

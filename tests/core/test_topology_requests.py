@@ -327,7 +327,7 @@ def test_t5_operations_that_wait_for_the_disk_during_a_flush() -> None:
     assert value(heard, 1) is None
     assert isinstance(error(heard, 2), Flushed)
     assert isinstance(error(heard, 3), UnknownOutcome)
-    alive = {rkey for store in cluster.stores for rkey in store.records if rkey.startswith(NEW.prefix)}
+    alive = {row_key for store in cluster.stores for row_key in store.records if row_key.startswith(NEW.prefix)}
     assert alive == {NEW.row_key(b"set")}
 
 

@@ -31,11 +31,11 @@ def test_reads_wait_for_the_disk_side_by_side(kind):
     async def scene():
         readers = ThreadWorker(asyncio.get_running_loop(), lambda: None, results.append, READS_AT_ONCE)
         store = Store(MemoryDisk(), engine, ManualWorker(), readers=readers)
-        for rkey in (BucketIncarnation(0, 1).row_key(b"%d" % number) for number in range(READS_AT_ONCE)):
+        for row_key in (BucketIncarnation(0, 1).row_key(b"%d" % number) for number in range(READS_AT_ONCE)):
             if kind == "records":
-                store.load(1, rkey, partial(results.append, b""))
+                store.load(1, row_key, partial(results.append, b""))
             else:
-                store.read_pages(partial(engine.pages.row, rkey), results.append)
+                store.read_pages(partial(engine.pages.row, row_key), results.append)
         store.end_turn()
         await readers.close()
 

@@ -224,7 +224,7 @@ class FakeNode:
         self.bootstrap: Any = NoFilling()
         self.surplus_copies = SimpleNamespace(dropped_slots=0)
         self.restore: Any = None
-        self.store = SimpleNamespace(backlog=Backlog(), budget=Budget(), find=lambda _slot, _rkey: None)
+        self.store = SimpleNamespace(backlog=Backlog(), budget=Budget(), find=lambda _slot, _row_key: None)
         self.tombstones: Any = NoReaping()
         self.reclaimer = SimpleNamespace(reclaimed_bytes=0, failed=0)
         self.delay = delay

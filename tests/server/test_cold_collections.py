@@ -42,14 +42,14 @@ def test_a_command_lets_go_of_each_collection(command, reply):
     run(cluster, connection, *command)
     loaded = []
     while store.waiting:  # as with a cache that has room for one
-        rkey, then = store.waiting.pop(0)
-        store.records[rkey] = checked(encoded(store.records[rkey]))
+        row_key, then = store.waiting.pop(0)
+        store.records[row_key] = checked(encoded(store.records[row_key]))
         indexed_collection._decode.cache_clear()
-        loaded.append(weakref.ref(store.records[rkey].rows))
-        store.cold.remove(rkey)
+        loaded.append(weakref.ref(store.records[row_key].rows))
+        store.cold.remove(row_key)
         then()
         cluster.run()
-        store.records[rkey] = encoded(store.records[rkey])
+        store.records[row_key] = encoded(store.records[row_key])
         assert sum(each() is not None for each in loaded) <= 2
     assert len(loaded) == len(KEYS) and reply in connection.output
 

@@ -168,7 +168,7 @@ def test_the_changes_of_a_step_are_one_frame(monkeypatch):
     cluster, sizes = Grouped("tagged", 3), []
 
     def decode(data):
-        sizes.append(len(decode_chunk(data).rkeys))
+        sizes.append(len(decode_chunk(data).row_keys))
         return decode_chunk(data)
 
     for receiver in ("replication.replica", "consensus.acceptor"):

@@ -50,7 +50,8 @@ class Teams(SharedCluster):
         node = self.nodes[0]
         prefixes = tuple(node.select(label).bucket.prefix for label in OTHERS)
         records = [
-            {rkey: each for rkey, each in store.records.items() if rkey.startswith(prefixes)} for store in self.stores
+            {row_key: each for row_key, each in store.records.items() if row_key.startswith(prefixes)}
+            for store in self.stores
         ]
         rules = [node.select(label).bucket.rules for label in OTHERS]
         document = node.topology.document

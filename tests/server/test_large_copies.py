@@ -97,8 +97,8 @@ class Copies(Grouped):
         return [self.by_id[each] for each in self.nodes[0].topology.serving[bucket.slot_of(self.line(name).encode())]]
 
     def states(self, name):
-        rkey = self.nodes[0].buckets.find("1" if self.selects else "0").row_key(self.line(name).encode())
-        return [collection_in(node.store.records.get(rkey, b"")) for node in self.owners_of(name)]
+        row_key = self.nodes[0].buckets.find("1" if self.selects else "0").row_key(self.line(name).encode())
+        return [collection_in(node.store.records.get(row_key, b"")) for node in self.owners_of(name)]
 
     def begin_copy(self, line, node=None):
         """The copy stops behind its first part. Returns a function that lets it end, and returns its reply."""
@@ -520,11 +520,11 @@ def test_a_list_changes_in_the_last_moment(monkeypatch, line, lengths):
 def test_an_old_state_of_the_source_takes_nothing_from_the_target():
     cluster = Copies("plain", 3)
     cluster.ask(f"RW.AT all RPUSH a {words('m{n}')}")
-    node, rkey = cluster.nodes[0], cluster.nodes[0].bucket.row_key(b"a")
-    old = node.store.records[rkey]
+    node, row_key = cluster.nodes[0], cluster.nodes[0].bucket.row_key(b"a")
+    old = node.store.records[row_key]
     cluster.ask("RW.AT all RPUSH a x y")
     finish = cluster.begin_copy("RW.AT one RENAME a b", node)
-    node.store.records[rkey] = old
+    node.store.records[row_key] = old
     assert finish() == "OK" and cluster.ask("RW.AT all LLEN b") == COUNT + 2
 
 

@@ -317,10 +317,10 @@ def test_a_wide_step_is_whole_if_its_holder_dies_between_two_parts(stored, monke
         monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
     cluster, keys = Sliced("tagged", 3), [f"{{k}}{number}" for number in range(20)]
     holder, other, _ = cluster.nodes
-    rkeys = [other.bucket.row_key(key.encode()) for key in keys]
+    row_keys = [other.bucket.row_key(key.encode()) for key in keys]
     cluster.client(holder).start(says(transaction(*(f"INCR {key}" for key in keys))))
-    cluster.until(lambda: stored <= len(other.store.records.keys() & rkeys))
-    assert not holder.store.records.keys() >= {*rkeys}
+    cluster.until(lambda: stored <= len(other.store.records.keys() & row_keys))
+    assert not holder.store.records.keys() >= {*row_keys}
     cluster.die(0)
     assert cluster.ask(f"MGET {' '.join(keys)}", other) == ["1"] * 20
 

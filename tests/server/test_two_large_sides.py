@@ -78,8 +78,8 @@ class Race(Grouped):
         self.heal()
         if self.reader is not None:
             self.until(lambda: not str(self.ask(f"RW.AT all {line}", self.reader)).startswith("-"))
-        rkey = self.first.bucket.row_key(b"k")
-        self.until(lambda: len({node.store.records[rkey][:8] for node in self.owners}) == 1)
+        row_key = self.first.bucket.row_key(b"k")
+        self.until(lambda: len({node.store.records[row_key][:8] for node in self.owners}) == 1)
         return [self.ask(f"RW.AT one {line}", node) for node in self.owners]
 
 

@@ -74,7 +74,7 @@ def only_the_last_change_sent(patch: Patch) -> None:
 
 def replay_without_the_base(patch: Patch) -> None:
     """A restart takes a delta in the log for the whole record."""
-    patch.setattr(Replay, "_read_now", lambda _self, _slot, _rkey: b"")
+    patch.setattr(Replay, "_read_now", lambda _self, _slot, _row_key: b"")
 
 
 def changes_of_the_other_side_lost_in_a_merge(patch: Patch) -> None:

@@ -369,8 +369,8 @@ def hint_forgotten_on_handover(patch: Patch) -> None:
 
     def forget(self: HintedHandoff, hints: OwnerHints, owner: bytes) -> bool:
         sent = hand_over(self, hints, owner)
-        for rkey in [rkey for rkey in hints.sequences if rkey not in hints.queue]:
-            self._delete(hints, rkey)
+        for row_key in [row_key for row_key in hints.sequences if row_key not in hints.queue]:
+            self._delete(hints, row_key)
         return sent
 
     patch.setattr(HintedHandoff, "_hand_over", forget)
@@ -545,9 +545,9 @@ def tree_not_updated_by_merges(patch: Patch) -> None:
 
     def unseen(self: Replica, *arguments: Any) -> bytes:
         store: Any = self._store
-        count = len(store._written_rkeys)
+        count = len(store._written_row_keys)
         state = merge(self, *arguments)
-        for column in (store._written_slots, store._written_rkeys, store._written_before, store._written_records):
+        for column in (store._written_slots, store._written_row_keys, store._written_before, store._written_records):
             del column[count:]
         return state
 

@@ -98,7 +98,7 @@ def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day
         machine.start()
     found = []
     for machine in new.cluster.machines:
-        for key, _, rkey, record in snapshot_of(day, machine).rows():
+        for key, _, row_key, record in snapshot_of(day, machine).rows():
             if state := collection_in(record):
                 assert encoded(record) == encoded(reduce(versions.copy_merge, copies[key]))
                 anew = collection_in(indexed_if_large(encoded(record)))
@@ -107,7 +107,7 @@ def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day
                 assert all(hash_of(a.root) == hash_of(b.root) for a, b in zip(state.trees, anew.trees, strict=True))
                 assert state.totals.first_expiry_ms == anew.totals.first_expiry_ms
                 assert state.totals.last_expiry_ms == anew.totals.last_expiry_ms
-                found.append((key_of(rkey).decode(), is_linearizable(record), len(state.trees)))
+                found.append((key_of(row_key).decode(), is_linearizable(record), len(state.trees)))
     trees = {"set": 2, "hash": 3, "zset": 3, "list": 2, "stream": 3, "register": 2, "two types": 6}
     assert sorted(found) == sorted(3 * [(key, key == "register", count) for key, count in trees.items()])
 

@@ -122,7 +122,7 @@ def test_dead_records_are_not_read_again_and_again(monkeypatch):
         DueRecords, "_judge", lambda *given, judge=DueRecords._judge: looks.append(given[3]) or judge(*given)
     )
     day.wait(10_000)
-    assert len(looks) <= 2 * 2 * len(old) and all(rkey.endswith(b"old") for rkey in looks)
+    assert len(looks) <= 2 * 2 * len(old) and all(row_key.endswith(b"old") for row_key in looks)
     assert sum(node.tombstones.backlog.present.value_bytes for node in day.cluster.nodes) > len(old) * len(VALUE)
 
 

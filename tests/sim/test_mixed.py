@@ -21,7 +21,7 @@ from ringwise.storage.backups import reader
 
 
 def late_writes_are_dropped(patch):
-    patch.setattr(LateWrites, "keep", lambda self, _rkey, state: self._dots.retire(state))
+    patch.setattr(LateWrites, "keep", lambda self, _row_key, state: self._dots.retire(state))
 
 
 def a_del_that_finds_nothing_writes_nothing(patch):

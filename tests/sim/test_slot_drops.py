@@ -52,13 +52,13 @@ class Drops:
         (donor,) = [each for each in running if each.node.surplus_copies is copies]
         others = [live_records(each) for each in running if each is not donor]
         are_all_up = all(each.node is not None or each.spare for each in self.machines)
-        for rkey, record in live_records(donor).items():
-            if slot_of_row(rkey) in slots and not is_memory_row(rkey):
+        for row_key, record in live_records(donor).items():
+            if slot_of_row(row_key) in slots and not is_memory_row(row_key):
                 self.records += 1
-                theirs = [each[rkey] for each in others if rkey in each]
+                theirs = [each[row_key] for each in others if row_key in each]
                 is_known = are_all_up and all(map(is_intact, [record, *theirs]))
                 if is_known and not any(each[:8] in (record[:8], merge(each, record)[:8]) for each in theirs):
-                    self.unproved.append(rkey)
+                    self.unproved.append(row_key)
 
     def run(self, seed):
         self.machines.clear()

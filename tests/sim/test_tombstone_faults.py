@@ -96,9 +96,9 @@ def dropped_although_written_again(patch: Patch) -> None:
     """An owner does not compare the checksum again when it drops the record."""
 
     def drop(self: LocalTombstones, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        def as_it_is_now(rkey, digest, member):
-            record = self._store.find(slot_of(key_of(rkey)), rkey)
-            return rkey, record[:8] if record and member is None else digest, member
+        def as_it_is_now(row_key, digest, member):
+            record = self._store.find(slot_of(key_of(row_key)), row_key)
+            return row_key, record[:8] if record and member is None else digest, member
 
         real(self, [as_it_is_now(*dead) for dead in records], stamp, then)
 

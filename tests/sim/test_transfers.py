@@ -53,9 +53,9 @@ class Board(Day):
 
 @pytest.fixture
 def board(request, monkeypatch):
-    def stage(store, slot, rkey, trees, then, stage=Store.stage):
+    def stage(store, slot, row_key, trees, then, stage=Store.stage):
         board.staged.append(sum(each.memory_bytes for each in trees))
-        stage(store, slot, rkey, trees, then)
+        stage(store, slot, row_key, trees, then)
 
     with small_ring(), small_trees(20):
         board = Board(getattr(request, "param", 1))

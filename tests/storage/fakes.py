@@ -147,10 +147,10 @@ class StoreMachine:
         self.time_ms += 0.01
         return self.time_ms
 
-    def replace(self, slot: int, rkey: bytes, old: bytes, new: bytes) -> None:
+    def replace(self, slot: int, row_key: bytes, old: bytes, new: bytes) -> None:
         """Write a record into memory and log."""
-        self.store.put(slot, rkey, old[:8], new)
-        self.store.append([chunk((slot, rkey, old, new))])
+        self.store.put(slot, row_key, old[:8], new)
+        self.store.append([chunk((slot, row_key, old, new))])
 
 
 def row(number: int) -> tuple[int, bytes]:

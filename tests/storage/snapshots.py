@@ -12,7 +12,9 @@ from ringwise.storage.integrity.verification import Verification
 def snapshot_of(node, path):
     with closing(Engines(path)) as engine:
         writer = engine.flush()
-        writer.add(sorted((storage_key(slot_of_row(rkey), rkey), each) for rkey, each in node.store.records.items()))
+        writer.add(
+            sorted((storage_key(slot_of_row(row_key), row_key), each) for row_key, each in node.store.records.items())
+        )
         writer.finish(1, 1)
         verification = Verification(engine)
         list(verification.pages())

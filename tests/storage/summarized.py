@@ -71,8 +71,8 @@ class Machine(StoreMachine):
 
     def write(self, key: bytes, framed: bool = False, number: int = 0, write: Write | None = VALUE) -> None:
         """Without a `write`, it removes the record."""
-        slot, rkey = self.row(key, number)
-        present = self.store.find(slot, rkey)
+        slot, row_key = self.row(key, number)
+        present = self.store.find(slot, row_key)
         if present is None:
             bucket = self.buckets[number]
 
@@ -80,17 +80,17 @@ class Machine(StoreMachine):
                 if self.buckets.get(number) == bucket:
                     self.write(key, framed, number, write)
 
-            self.store.load(slot, rkey, again)
+            self.store.load(slot, row_key, again)
             self.store.end_turn()
             return
-        assert present == self.record_of(rkey), "a key that is reported absent is absent"
+        assert present == self.record_of(row_key), "a key that is reported absent is absent"
         self.stamp += 1
         new = self.dots.write(present, write, self.stamp) if write else b""
         if framed and new:
-            assert not self.store.replace_many([slot], [rkey], [present[:8]], [new])
+            assert not self.store.replace_many([slot], [row_key], [present[:8]], [new])
         else:
-            self.store.put(slot, rkey, present[:8], new)
-        self.store.append([chunk((slot, rkey, present, new))])
+            self.store.put(slot, row_key, present[:8], new)
+        self.store.append([chunk((slot, row_key, present, new))])
 
     def work(self) -> None:
         """Finish all background work, until all slots are ready."""
@@ -103,14 +103,14 @@ class Machine(StoreMachine):
 
     def live_records(self) -> dict[bytes, bytes]:
         """Every record of a live bucket, by row key."""
-        return {rkey: value for rkey, value in self.all_records().items() if rkey[:6] in self.live}
+        return {row_key: value for row_key, value in self.all_records().items() if row_key[:6] in self.live}
 
-    def record_of(self, rkey: bytes) -> bytes:
-        slot = slot_of_row(rkey)
+    def record_of(self, row_key: bytes) -> bytes:
+        slot = slot_of_row(row_key)
         for layer in self.store.layers():
-            if rkey in layer[slot]:
-                return layer[slot][rkey]
-        return self.store._ingested.get(slot, rkey) or self.medium.records.get(storage_key(slot, rkey), b"")
+            if row_key in layer[slot]:
+                return layer[slot][row_key]
+        return self.store._ingested.get(slot, row_key) or self.medium.records.get(storage_key(slot, row_key), b"")
 
     def all_records(self) -> dict[bytes, bytes]:
         records = {split_storage_key(key)[1]: value for key, value in self.medium.records.items()}
@@ -125,8 +125,8 @@ class Machine(StoreMachine):
 
     def truth(self) -> MerkleTree:
         tree = MerkleTree()
-        for rkey, value in self.live_records().items():
-            tree.apply(slot_of_row(rkey), rkey, b"", value[:8])
+        for row_key, value in self.live_records().items():
+            tree.apply(slot_of_row(row_key), row_key, b"", value[:8])
         return tree
 
     def check(self) -> None:
@@ -139,10 +139,14 @@ class Machine(StoreMachine):
                 assert (tree.roots[slot], tree.leaves_of(slot)) == (truth.roots[slot], truth.leaves_of(slot))
         if 0 not in tree.ready:
             assert tree.roots == truth.roots
-        records = {rkey: record for rkey, record in self.live_records().items() if tree.ready[slot_of_row(rkey)]}
+        records = {
+            row_key: record for row_key, record in self.live_records().items() if tree.ready[slot_of_row(row_key)]
+        }
         for prefix in self.live:
             own = [
-                counts.pack(rkey, record, lifetime(record)) for rkey, record in records.items() if rkey[:6] == prefix
+                counts.pack(row_key, record, lifetime(record))
+                for row_key, record in records.items()
+                if row_key[:6] == prefix
             ]
             assert self.store.counts(prefix, bytes(tree.ready)) == counts.unpack(sum(own))
             assert sum(self.store.counts_by_slot(prefix)[1].values()) == self.expired(prefix)
@@ -151,7 +155,7 @@ class Machine(StoreMachine):
         """The records of a bucket that have a mark. Each of them has expired."""
         marks = b"".join(self.store._summaries.expired._groups.values())
         records = self.live_records().items() if marks else ()
-        own = [record for rkey, record in records if rkey[:6] == prefix and xxh3_64_digest(rkey)[2:] in marks]
+        own = [record for row_key, record in records if row_key[:6] == prefix and xxh3_64_digest(row_key)[2:] in marks]
         assert all(0 < lifetime(record).ends_ms <= self.asked_ms for record in own)
         return len(own)
 
@@ -176,7 +180,7 @@ class Machine(StoreMachine):
         while pages[-1][2] <= until_ms:
             self.ask_due(until_ms, lambda *page: pages.append(page))
             self.worker.drain()
-        return {rkey for page, _, _ in pages for rkey, _ in page}, sum(looked for _, looked, _ in pages)
+        return {row_key for page, _, _ in pages for row_key, _ in page}, sum(looked for _, looked, _ in pages)
 
     def count_reads(self) -> list[bytes]:
         """The storage keys that the engine is asked for from now on."""

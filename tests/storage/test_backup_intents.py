@@ -18,7 +18,7 @@ from ringwise.storage.backups.reader import records_in
 
 def restored(scene, path):
     records = records_in(Backup([snapshot_of(node, path / node.name) for node in scene.nodes]))
-    return sorted(key_of(rkey) for _, rkey, record in records if value_of(record, 0))
+    return sorted(key_of(row_key) for _, row_key, record in records if value_of(record, 0))
 
 
 @pytest.mark.long

@@ -19,15 +19,15 @@ from ringwise.storage.backups.reader import records_in
 )
 def test_a_restore_has_the_late_writes(tmp_path, has_register, is_row, stamp, shown):
     nodes = Cluster().nodes
-    rkey, ballot = nodes[0].bucket.row_key(b"k"), ballot_of(5, bytes(10))
+    row_key, ballot = nodes[0].bucket.row_key(b"k"), ballot_of(5, bytes(10))
     agreed = register.Register(ballot, ballot, DotSource(b"first.", b"run1").put(b"", b"agreed", 5)).encode()
     late = DotSource(b"second", b"run1").put(b"", b"late", stamp)
     for node in nodes[:2] if has_register else ():
-        node.store.put(slot_of(b"k"), rkey, b"", agreed)
+        node.store.put(slot_of(b"k"), row_key, b"", agreed)
     if is_row:
-        nodes[2].late_writes.keep(rkey, late)
+        nodes[2].late_writes.keep(row_key, late)
     else:
-        nodes[2].store.put(slot_of(b"k"), rkey, b"", late)
+        nodes[2].store.put(slot_of(b"k"), row_key, b"", late)
     ((slot, row, record),) = records_in(Backup([snapshot_of(node, tmp_path / node.name) for node in nodes]))
-    assert (slot, row, needs_conversion(record)) == (slot_of(b"k"), rkey, has_register)
+    assert (slot, row, needs_conversion(record)) == (slot_of(b"k"), row_key, has_register)
     assert [each.value for each in versions.siblings(record, 0)] == [shown]

@@ -23,7 +23,7 @@ ROWS = {LARGE.row_key(b"%d" % number): NEW for number in range(100)}
 
 
 def write(medium, rows):
-    medium.write([(storage_key(slot_of_row(rkey), rkey), record) for rkey, record in rows.items()])
+    medium.write([(storage_key(slot_of_row(row_key), row_key), record) for row_key, record in rows.items()])
     return medium
 
 
@@ -42,7 +42,7 @@ def rows_read(monkeypatch):
 @pytest.mark.parametrize("copies", [(NEW, NEW, NEW), (OLD, OLD, NEW), (b"", NEW, OLD), (b"", b"", NEW)])
 def test_each_distinct_copy_is_read_once(copies, monkeypatch):
     backup, read = backup_of(*copies), rows_read(monkeypatch)
-    assert {rkey: record for _, rkey, record in records_in(backup)} == {**ROWS, KEY: NEW}
+    assert {row_key: record for _, row_key, record in records_in(backup)} == {**ROWS, KEY: NEW}
     assert len(read) == len(ROWS) + len({*copies} - {b""})
 
 
@@ -56,7 +56,7 @@ def test_a_snapshot_of_an_earlier_release_needs_no_table_of_contents():
     backup = backup_of(OLD, OLD, NEW)
     *_, last = backup.snapshots.values()
     last.manifest = msgspec.structs.replace(last.manifest, contents=None)
-    assert {rkey: record for _, rkey, record in records_in(backup)} == {**ROWS, KEY: NEW}
+    assert {row_key: record for _, row_key, record in records_in(backup)} == {**ROWS, KEY: NEW}
 
 
 def batches_after_damage(backup, damaged):

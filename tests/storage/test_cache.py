@@ -4,7 +4,7 @@ from ringwise.storage.memtable.cache import ENTRY_BYTES, RecordCache
 
 
 def test_a_pinned_record_outlasts_its_eviction_but_not_its_removal():
-    cache = RecordCache(1, lambda _rkey: None)
+    cache = RecordCache(1, lambda _row_key: None)
     first, second = b"\0\0\0\0\0\1\0\1a", b"\0\0\0\0\0\1\0\1b"
     cache.pinned[first] = None
     cache.insert(0, first, b"old")
@@ -24,8 +24,8 @@ def test_a_flush_into_a_full_cache_renews_what_was_read_and_pushes_nothing_out()
 
 
 def test_a_small_cache_of_large_records_keeps_the_latest_ones_of_any_slots():
-    cache, record = RecordCache(1024 * 1024, lambda _rkey: None), bytes(16_000)
+    cache, record = RecordCache(1024 * 1024, lambda _row_key: None), bytes(16_000)
     rows = [(number * 7919 % 16_384, b"k%d" % number) for number in range(500)]
-    for slot, rkey in rows:
-        cache.insert(slot, rkey, record)
+    for slot, row_key in rows:
+        cache.insert(slot, row_key, record)
     assert [cache.get(*row) for row in rows[-60:]] == [record] * 60

@@ -33,8 +33,8 @@ def reopen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     opened: list[Engine] = []
     medium = Medium()
 
-    def is_btree_row(rkey: bytes) -> bool:
-        return bool(request.param == "btree" or (request.param.startswith("both") and sum(rkey[:6]) % 3))
+    def is_btree_row(row_key: bytes) -> bool:
+        return bool(request.param == "btree" or (request.param.startswith("both") and sum(row_key[:6]) % 3))
 
     monkeypatch.setattr("ringwise.storage.engines.engines.is_btree_row", is_btree_row)
     if request.param.endswith("slow syncs"):
@@ -225,9 +225,9 @@ def test_rows_of_one_position_are_on_one_page(reopen: Open, monkeypatch: pytest.
     keys = [b"{s}%d-%d" % (n, m) for m in range(2) for n in range(4)]
     flush(engine, {storage_key(slot_of(key), BUCKET.row_key(key)): b"r" for key in sorted(keys)}, 1)
     rows, upto = engine.rows({BUCKET.prefix}, 0, END, 2)
-    assert sorted(key_of(rkey) for _, rkey in rows) == keys[:4]
+    assert sorted(key_of(row_key) for _, row_key in rows) == keys[:4]
     rows, upto = engine.rows({BUCKET.prefix}, upto, END, 2)
-    assert sorted(key_of(rkey) for _, rkey in rows) == keys[4:]
+    assert sorted(key_of(row_key) for _, row_key in rows) == keys[4:]
 
 
 def test_t5_drop_removes_void_rows_and_no_others(reopen: Open) -> None:

@@ -79,11 +79,11 @@ class Machine:
         return records[-1]
 
     def put(self, key: bytes, value: bytes | None) -> bytes:
-        slot, rkey, old = slot_of(key), self.bucket.row_key(key), self.get(key)
+        slot, row_key, old = slot_of(key), self.bucket.row_key(key), self.get(key)
         assert old is not None
         new = b"" if value is None else record(value, old)
-        self.store.put(slot, rkey, old[:8], new)
-        self.store.append([chunk((slot, rkey, old, new))])
+        self.store.put(slot, row_key, old[:8], new)
+        self.store.append([chunk((slot, row_key, old, new))])
         return new
 
     def listed(self) -> list[bytes]:

@@ -53,8 +53,8 @@ def test_a_key_that_is_written_while_a_worker_reads_it_gets_no_mark() -> None:
     machine.worker.run()
     machine.worker.deliver()
     machine.worker.run()
-    slot, rkey = machine.row(KEYS[0])
-    machine.store._cache.insert(slot, rkey, machine.record_of(rkey))
+    slot, row_key = machine.row(KEYS[0])
+    machine.store._cache.insert(slot, row_key, machine.record_of(row_key))
     machine.write(KEYS[0], write=VALUE)
     assert marked(machine) == len(KEYS) - 1
 

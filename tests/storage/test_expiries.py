@@ -29,12 +29,12 @@ class Watched(Machine):
         self.worker.drain()
 
     def _note(self, expired, _done_ms):
-        for ends_ms, rkey, _ in expired:
-            assert ends_ms <= self.wall_ms and lifetime(self.record_of(rkey)).ends_ms == ends_ms
-            self.found.setdefault((ends_ms, rkey), self.wall_ms)
+        for ends_ms, row_key, _ in expired:
+            assert ends_ms <= self.wall_ms and lifetime(self.record_of(row_key)).ends_ms == ends_ms
+            self.found.setdefault((ends_ms, row_key), self.wall_ms)
 
     def overdue(self):
-        ends = {(lifetime(record).ends_ms, rkey) for rkey, record in self.live_records().items()}
+        ends = {(lifetime(record).ends_ms, row_key) for row_key, record in self.live_records().items()}
         return {each for each in ends if NOW_MS < each[0] < self.wall_ms - 1_300} - self.found.keys()
 
 
@@ -101,15 +101,15 @@ def test_a_key_that_leaves_the_memory_while_others_are_read(monkeypatch):
         machine.tick()
     machine.write(b"warm", write=expiring)
     machine.worker.drain()
-    judge, (slot, rkey), seen = Expiries._judge, machine.row(b"warm"), []
+    judge, (slot, row_key), seen = Expiries._judge, machine.row(b"warm"), []
 
     def judge_after_a_flush(*arguments):
         if machine.wall_ms >= expiring.expiry_ms and not seen:
-            seen.extend(machine.store.peek_many([slot], [rkey]))
+            seen.extend(machine.store.peek_many([slot], [row_key]))
             machine.flush_memtable()
             machine.write(b"other")  # takes its place in the cache
             machine.worker.drain()
-            seen.extend(machine.store.peek_many([slot], [rkey]))
+            seen.extend(machine.store.peek_many([slot], [row_key]))
         judge(*arguments)
 
     monkeypatch.setattr(Expiries, "_judge", judge_after_a_flush)

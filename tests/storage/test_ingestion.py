@@ -83,7 +83,7 @@ def test_s9_summaries_equal_the_records_after_a_power_cut_at_any_step(seed):
     machine.check()
     assert durable and not machine.store.mended
     records = machine.live_records()
-    dead = {rkey for rkey, record in records.items() if versions.is_dead(record, NOW_MS + 10_000)}
+    dead = {row_key for row_key, record in records.items() if versions.is_dead(record, NOW_MS + 10_000)}
     assert dead and machine.due(NOW_MS + 10_000)[0] == dead
 
 
@@ -185,7 +185,11 @@ def test_a_store_reads_its_slots_from_memory_and_disk_as_they_were_at_the_start(
         if number == 120:
             machine.flush_memtable()
     slots = sorted({slot_of(key) for key in rng.sample(KEYS, 30)})
-    rows = [(storage_key(slot_of(rkey[8:]), rkey), record) for rkey, record in machine.live_records().items() if record]
+    rows = [
+        (storage_key(slot_of(row_key[8:]), row_key), record)
+        for row_key, record in machine.live_records().items()
+        if record
+    ]
     start = rng.choice([b"", rng.choice(rows)[0]])
     runs = machine.store.read_rows(slots, start)
     machine.flush_memtable()

@@ -49,7 +49,9 @@ def after_a_start(disk):
     engine = Engines(disk.path)
     with closing(Store(disk, engine, ManualWorker())) as store:
         stored = engine.get_many([storage_key(*row(number)) for number in range(KEYS)])
-        records = [store.tables[slot].get(rkey, stored[at]) for at, (slot, rkey) in enumerate(map(row, range(KEYS)))]
+        records = [
+            store.tables[slot].get(row_key, stored[at]) for at, (slot, row_key) in enumerate(map(row, range(KEYS)))
+        ]
         return dict(enumerate(records)), store.replayed
 
 

@@ -32,10 +32,10 @@ ROOMY = StoreConfig(sync_mode="off")
 
 def expected(records, start=START, end=END, part_bits=LEAF_SHIFT):
     hashes = [0] * (end - start >> part_bits)
-    for rkey, value in records.items():
-        position = position_of(slot_of(key_of(rkey)), key_of(rkey))
+    for row_key, value in records.items():
+        position = position_of(slot_of(key_of(row_key)), key_of(row_key))
         if start <= position < end:
-            hashes[position - start >> part_bits] ^= term(rkey, value[:8])
+            hashes[position - start >> part_bits] ^= term(row_key, value[:8])
     return hashes
 
 
@@ -110,7 +110,7 @@ def test_both_engines_give_their_rows(tmp_path, limit):
     page, answers = PartHashes(start, end, LEAF_SHIFT), []
     with closing(Engines(tmp_path, 1 << 20)) as engine:
         writer = engine.flush()
-        writer.add(sorted((storage_key(SLOT, rkey), value) for rkey, value in records.items()))
+        writer.add(sorted((storage_key(SLOT, row_key), value) for row_key, value in records.items()))
         writer.finish(1, 1)
         page.answer(answers.extend, *engine.rows([each.prefix for each in buckets], start, end, limit, b"", page))
     assert answers and answers == expected(records, start, end)[: len(answers) if limit < len(KEYS) else None]

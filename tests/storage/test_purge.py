@@ -41,8 +41,8 @@ class Machine(StoreMachine):
 
     def stored(self) -> set[bytes]:
         """The incarnations that have rows in memory or in the engine."""
-        memory = {rkey[:6] for layer in self.store.layers() for table in layer for rkey in table}
-        cache = {rkey[:6] for shard in self.store._cache._shards for rkey in shard}
+        memory = {row_key[:6] for layer in self.store.layers() for table in layer for row_key in table}
+        cache = {row_key[:6] for shard in self.store._cache._shards for row_key in shard}
         return memory | cache | {key[2:8] for key in self.medium.records}
 
 
@@ -245,9 +245,9 @@ def test_a_purge_keeps_incarnations_that_begin_meanwhile(machine: Machine) -> No
             machine.worker.deliver()
     for bucket in begun:
         for number in range(700):
-            slot, rkey = row(bucket, number)
-            present = machine.store.find(slot, rkey)
-            present = machine.medium.records.get(storage_key(slot, rkey), b"") if present is None else present
+            slot, row_key = row(bucket, number)
+            present = machine.store.find(slot, row_key)
+            present = machine.medium.records.get(storage_key(slot, row_key), b"") if present is None else present
             assert present.endswith(b"live")
     assert OLD.prefix not in machine.stored()
 

@@ -96,11 +96,11 @@ class Donor(Machine):
         while pages[-1][1] < POSITIONS_END:
             self.store.search(pages[-1][1], POSITIONS_END, 100, EVERY, bool, lambda *page: pages.append(page))
             self.worker.drain()
-        return {key_of(rkey) for rows, _ in pages for rkey, _ in rows}
+        return {key_of(row_key) for rows, _ in pages for row_key, _ in rows}
 
     def has_only(self, keys):
         self.check()
-        assert {key_of(rkey) for rkey in self.live_records()} == self.listed() == {*keys}
+        assert {key_of(row_key) for row_key in self.live_records()} == self.listed() == {*keys}
         assert not any(self.get(key) for key in GONE if key not in keys)
         assert not self.store.mended
 
@@ -112,7 +112,7 @@ def test_a_drop_removes_the_rows_of_its_slot_and_their_summaries():
     donor.until(lambda: not donor.store.is_dropping)
     assert donor.store.tree.ready[SLOT] and not donor.store.tree.roots[SLOT]
     donor.has_only(KEPT)
-    assert {slot_of_row(rkey) for rkey in donor.due(NOW_MS + 60_000)[0]} == {slot_of(b"kept")}
+    assert {slot_of_row(row_key) for row_key in donor.due(NOW_MS + 60_000)[0]} == {slot_of(b"kept")}
     assert not any(donor.store.remains([donor.row(key, 1)[1] for key in GONE]))
 
 
@@ -211,8 +211,8 @@ def test_a_replay_takes_the_hidden_rows_for_absent():
         flushes = donor.medium.flushes
         donor.begin_a_flush()
         donor.until(lambda: donor.medium.flushes > flushes and not donor.store.is_flushing)
-        slot, rkey = donor.row(GONE[0])
-        donor.store.append([encode_chunk([slot], [rkey], [bytes(9)], [new := record(b"logged as a delta is")])])
+        slot, row_key = donor.row(GONE[0])
+        donor.store.append([encode_chunk([slot], [row_key], [bytes(9)], [new := record(b"logged as a delta is")])])
         donor.open()
         donor.until(lambda: donor.store.tree.ready[SLOT])
     assert donor.get(GONE[0]) == new
@@ -260,13 +260,13 @@ def test_a_pinned_record_goes_too():
 def test_hints_and_the_rows_of_memory_buckets_stay():
     donor, cache = Donor(), BucketIncarnation(2, first_incarnation("memory"))
     donor.store.set_live_buckets([*donor.live, cache.prefix], [], [])
-    rkeys = [bucket.row_key(GONE[0]) for bucket in (HINTS, cache)]
-    for rkey in rkeys:
-        donor.replace(SLOT, rkey, b"", record(b"v"))
+    row_keys = [bucket.row_key(GONE[0]) for bucket in (HINTS, cache)]
+    for row_key in row_keys:
+        donor.replace(SLOT, row_key, b"", record(b"v"))
     donor.drop()
     donor.finish()
     assert sorted(key for key in donor.medium.records if key.startswith(SLOT.to_bytes(2))) == sorted(
-        storage_key(SLOT, rkey) for rkey in rkeys
+        storage_key(SLOT, row_key) for row_key in row_keys
     )
     assert donor.store.counts(cache.prefix, b"").records == 1
 
@@ -297,7 +297,7 @@ def test_the_files_are_rewritten_also_after_a_crash(monkeypatch):
 
 def large_hash(engine, path):
     paged = PagedStore(engine, path)
-    paged.store.set_live_buckets([paged.rkey[:6]], [], [])
+    paged.store.set_live_buckets([paged.row_key[:6]], [], [])
     paged.apply(hash_set, *fields(b"old"))
     paged.flush()
     assert paged.stored_pages()
@@ -342,7 +342,7 @@ def test_pages_that_are_staged_after_the_drop_stay(tmp_path):
     with failing_purges():
         paged.work(6)
         staged = []
-        paged.store.stage(paged.slot, paged.rkey, other.find().trees, staged.append)
+        paged.store.stage(paged.slot, paged.row_key, other.find().trees, staged.append)
         paged.work(6)
     paged.work(40)
     assert approved and staged and not paged.store.is_dropping and paged.stored_pages()

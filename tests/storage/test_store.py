@@ -301,11 +301,11 @@ def test_a_flush_waits_while_the_engine_is_behind(machine: Machine) -> None:
 
 def test_s5_a_flush_of_a_large_slot_is_sorted_in_slices() -> None:
     machine = Machine(StoreConfig(memtable_bytes=1, cache_bytes=10_000_000))
-    slot, rkey = row(0)
-    records = {rkey + b"%d" % n: record(b"%d" % n) for n in range(2_000)}  # rows of one collection
+    slot, head = row(0)
+    records = {head + b"%d" % n: record(b"%d" % n) for n in range(2_000)}  # rows of one collection
     for row_key, value in records.items():
         machine.store.put(slot, row_key, b"", value)
-    machine.store.append([chunk((slot, rkey, b"", record(b"")))])
+    machine.store.append([chunk((slot, head, b"", record(b"")))])
     slices = 0
     while machine.store.background(0.0) or machine.worker.jobs:
         slices += 1
@@ -472,11 +472,11 @@ def test_the_greatest_stamp_survives_log_and_flush(machine: Machine) -> None:
 
 
 def test_a_replay_merges_states_that_were_logged_out_of_order(machine: Machine) -> None:
-    slot, rkey = row(1)
+    slot, row_key = row(1)
     first = record(b"first")
     second = record(b"second", first, stamp=2)
-    machine.store.put(slot, rkey, b"", second)
-    machine.store.append([chunk((slot, rkey, first, second)), chunk((slot, rkey, b"", first))])
+    machine.store.put(slot, row_key, b"", second)
+    machine.store.append([chunk((slot, row_key, first, second)), chunk((slot, row_key, b"", first))])
     machine.open()
     assert machine.find(1) == second
 

@@ -256,11 +256,11 @@ def test_the_memory_of_changed_collections_causes_a_flush() -> None:
     states = [b""] * len(keys)
 
     def add(stamp: int, *members: bytes) -> None:
-        for number, (slot, rkey) in enumerate(keys):
+        for number, (slot, row_key) in enumerate(keys):
             before = states[number]
             states[number] = after = AddMembers(members, MEGABYTE).apply(dots, before, stamp, NOW_MS)
-            machine.store.put(slot, rkey, before[:8], after)
-            machine.store.append([encode_rows([(slot, rkey, before[:8], after)])])
+            machine.store.put(slot, row_key, before[:8], after)
+            machine.store.append([encode_rows([(slot, row_key, before[:8], after)])])
 
     add(1, *[b"member-%d" % each for each in range(300)])
     machine.flush()

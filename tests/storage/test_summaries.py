@@ -162,7 +162,7 @@ class Histories(RuleBasedStateMachine):
         assert not self.machine.store.mended
         self.machine.flush_memtable()
         end_ms = self.wall_ms + 4 * DAY_MS
-        dead = {rkey for rkey, each in self.machine.live_records().items() if versions.is_dead(each, end_ms)}
+        dead = {row_key for row_key, each in self.machine.live_records().items() if versions.is_dead(each, end_ms)}
         assert self.machine.due(end_ms)[0] == dead
 
 
@@ -255,9 +255,9 @@ def test_a_listing_sets_a_wrong_leaf_right() -> None:
     )
     machine.worker.drain()
     machine.check()
-    slot, rkey = machine.row(KEYS[3])
-    present = machine.store.find(slot, rkey)
-    assert present and results == [([(rkey, present[:8])], (leaf + 1) << LEAF_SHIFT)] and machine.store.mended == 1
+    slot, row_key = machine.row(KEYS[3])
+    present = machine.store.find(slot, row_key)
+    assert present and results == [([(row_key, present[:8])], (leaf + 1) << LEAF_SHIFT)] and machine.store.mended == 1
 
 
 def test_pages_of_a_listing_are_complete_together() -> None:
@@ -272,14 +272,16 @@ def test_pages_of_a_listing_are_complete_together() -> None:
 
     def then(page: list[tuple[bytes, bytes]] | None, upto: int) -> None:
         assert page is not None
-        assert all(ends[-1] <= position_of(slot_of_row(rkey), key_of(rkey)) < upto for rkey, _ in page)
+        assert all(ends[-1] <= position_of(slot_of_row(row_key), key_of(row_key)) < upto for row_key, _ in page)
         digests.update(page)
         ends.append(upto)
 
     while ends[-1] < POSITIONS_END:
         assert machine.store.digests(ends[-1], POSITIONS_END, 7, b"", then)
         machine.worker.drain()
-    assert digests == {rkey: value[:8] for rkey, value in machine.live_records().items()} and len(digests) == len(KEYS)
+    assert digests == {row_key: value[:8] for row_key, value in machine.live_records().items()} and len(digests) == len(
+        KEYS
+    )
 
 
 def test_a_listing_of_some_slots_has_all_their_rows_and_leaves_the_tree_alone() -> None:
@@ -302,7 +304,9 @@ def test_a_listing_of_some_slots_has_all_their_rows_and_leaves_the_tree_alone() 
     while ends[-1] < POSITIONS_END:
         assert machine.store.digests(ends[-1], POSITIONS_END, 7, wanted, then)
         machine.worker.drain()
-    expected = {rkey: value[:8] for rkey, value in machine.live_records().items() if slot_of_row(rkey) % 3 == 0}
+    expected = {
+        row_key: value[:8] for row_key, value in machine.live_records().items() if slot_of_row(row_key) % 3 == 0
+    }
     assert digests == expected and 0 < len(digests) < len(KEYS)
     machine.check()
     assert not machine.store.mended
@@ -322,14 +326,14 @@ def test_an_unreadable_record_differs_from_every_other() -> None:
     machine.engine.get_many = fail  # type: ignore[method-assign,assignment]
     machine.work()
     results: list[object] = []
-    slot, rkey = machine.row(KEYS[0])
+    slot, row_key = machine.row(KEYS[0])
     machine.store.digests(
         slot << POSITION_BITS, (slot + 1) << POSITION_BITS, 9, b"", lambda page, _: results.append(page)
     )
     machine.worker.drain()
-    assert results == [[(rkey, UNREADABLE)]]
+    assert results == [[(row_key, UNREADABLE)]]
     machine.engine.get_many = get_many  # type: ignore[method-assign]
-    machine.store.put(slot, rkey, None, record(b"healed"))  # as core/local/record_loader.py does
+    machine.store.put(slot, row_key, None, record(b"healed"))  # as core/local/record_loader.py does
     assert not machine.store.tree.ready[slot]
     machine.time_ms += 70_000.0
     machine.work()
@@ -522,8 +526,8 @@ def test_a_listing_begins_again_if_a_flush_has_ended_meanwhile() -> None:
             worker.deliver(1)
     assert machine.medium.flushes == 2 and not any(map(any, machine.store.layers())) and not results
     worker.drain()
-    rkey = machine.row(key)[1]
-    assert results == [[(rkey, machine.live_records()[rkey][:8])]]
+    row_key = machine.row(key)[1]
+    assert results == [[(row_key, machine.live_records()[row_key][:8])]]
     machine.check()
 
 
@@ -557,7 +561,9 @@ def test_a_listing_is_complete_while_a_flush_moves_to_the_cache() -> None:
         machine.time_ms += 20.0
         store.background(100.0)
     worker.drain()
-    assert len(results) == 1 and sorted(results[0]) == sorted((rkey, machine.live_records()[rkey][:8]) for rkey in rows)  # type: ignore[call-overload]
+    assert len(results) == 1 and sorted(results[0]) == sorted(
+        (row_key, machine.live_records()[row_key][:8]) for row_key in rows
+    )  # type: ignore[call-overload]
     machine.check()
 
 
@@ -655,8 +661,8 @@ def test_a_scan_judges_the_records_in_the_pass_that_lists_them(is_flushed) -> No
         machine.flush_memtable()
         machine.worker.results.append(walked)
     machine.worker.drain()
-    rkeys = [machine.row(key)[1] for key in KEYS if key != KEYS[1]]
-    expected = {rkey: machine.record_of(rkey)[:8] for rkey in rkeys} | {machine.row(KEYS[2])[1]: b"?"}
+    row_keys = [machine.row(key)[1] for key in KEYS if key != KEYS[1]]
+    expected = {row_key: machine.record_of(row_key)[:8] for row_key in row_keys} | {machine.row(KEYS[2])[1]: b"?"}
     assert dict(pages[0][0]) == expected and bool(asked) == is_flushed
 
 
@@ -704,8 +710,8 @@ def test_a_slot_whose_leaves_were_corrected_to_zero_shares_no_later_write() -> N
 def test_sizes_that_were_stored_without_row_keys_are_corrected_after_the_start(monkeypatch):
     machine = stored()
     scrubbed(machine, NOW_MS)
-    for slot, rkey in map(machine.row, KEYS):
-        machine.store._summaries.add(slot, machine.bucket.prefix, SlotSummary(0, 0, -len(rkey) << SIZE_AT))
+    for slot, row_key in map(machine.row, KEYS):
+        machine.store._summaries.add(slot, machine.bucket.prefix, SlotSummary(0, 0, -len(row_key) << SIZE_AT))
     runs = FrozenSummaries.runs
 
     def of_release_0_5(frozen):

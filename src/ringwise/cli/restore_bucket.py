@@ -89,8 +89,8 @@ def has_keys(backup: Backup, label: str) -> bool:
         return False
     bucket = Bucket(saved)
     return any(
-        not is_temporary(key := key_of(rkey)) and _entry(bucket, key, record).versions
-        for _, rkey, record in records_in(backup, {bucket.prefix})
+        not is_temporary(key := key_of(row_key)) and _entry(bucket, key, record).versions
+        for _, row_key, record in records_in(backup, {bucket.prefix})
     )
 
 
@@ -103,9 +103,9 @@ class _SavedBucket(json_lines.FileSource):
 
     def lines_in(self, backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
         yield json_lines.bucket_line(target, {})
-        for slot, rkey, record in records_in(backup, {bucket.prefix}):
+        for slot, row_key, record in records_in(backup, {bucket.prefix}):
             show(slot)
-            if is_temporary(key := key_of(rkey)):
+            if is_temporary(key := key_of(row_key)):
                 continue
             if (entry := _entry(bucket, key, record)).versions:
                 yield from json_lines.key_lines(target, entry)

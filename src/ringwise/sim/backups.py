@@ -94,11 +94,13 @@ def load(backup: Backup, cluster: Cluster) -> None:
     records = list(records_in(backup))
     for node in cluster.nodes:
         rows, batches = [], list[bytes]()
-        for rkey, record in ((rkey, record) for slot, rkey, record in records if node.topology.stores(node.id, slot)):
-            if parts := in_parts(rkey, record):
+        for row_key, record in (
+            (row_key, record) for slot, row_key, record in records if node.topology.stores(node.id, slot)
+        ):
+            if parts := in_parts(row_key, record):
                 batches += parts
             else:
-                rows.append((rkey, encoded(record)))
+                rows.append((row_key, encoded(record)))
         for batch in (*batches, msgspec.msgpack.encode(rows)):
             cluster.scheduler.run_until(
                 lambda: not any(each.store.overloaded for each in cluster.nodes), ASK_TIMEOUT_MS

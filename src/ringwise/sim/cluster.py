@@ -139,10 +139,10 @@ class Cluster:
             elif node.id in node.topology.owners[slot]:
                 document = node.topology.document
                 assert document is not None
-                rkey = document.bucket(bucket_of(key)).row_key(key)
-                record = node.store.find(slot, rkey)
+                row_key = document.bucket(bucket_of(key)).row_key(key)
+                record = node.store.find(slot, row_key)
                 if record is None:
-                    record = machine.medium.record(storage_key(slot, rkey))
+                    record = machine.medium.record(storage_key(slot, row_key))
                 records[machine.name] = encoded(record)
         return records
 

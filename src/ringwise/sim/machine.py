@@ -443,8 +443,8 @@ class Machine:
             node.paxos.create_cluster(member, rng.randbytes(16))
         self._run_timers(inf)
 
-    def _fallback_counted(self, rkey: bytes) -> None:
-        self.world.history.fallbacks.append((key_of(rkey), self.world.scheduler.now_ms))
+    def _fallback_counted(self, row_key: bytes) -> None:
+        self.world.history.fallbacks.append((key_of(row_key), self.world.scheduler.now_ms))
 
     def _set_timer(self) -> None:
         now_ms = self.world.scheduler.now_ms

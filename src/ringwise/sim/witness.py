@@ -150,14 +150,14 @@ class Witness:
                 "" if is_value(sibling) else sibling.content_type,
             )
 
-    def record_stored(self, node: str, rkey: bytes, new: bytes) -> None:
-        if rkey.startswith(HINTS.prefix):
+    def record_stored(self, node: str, row_key: bytes, new: bytes) -> None:
+        if row_key.startswith(HINTS.prefix):
             return
-        decoded = self._decoded[rkey]
+        decoded = self._decoded[row_key]
         if new not in decoded:
             decoded[new] = record.decode(new)
-            self._add_versions(node, key_of(rkey), new, decoded[new])
-        self.keys[key_of(rkey)].copies[node].add(decoded[new], self._now_ms())
+            self._add_versions(node, key_of(row_key), new, decoded[new])
+        self.keys[key_of(row_key)].copies[node].add(decoded[new], self._now_ms())
 
     def _add_versions(self, node: str, key: bytes, new: bytes, state: Record) -> None:
         """Look at a record that no node has stored before."""
@@ -191,24 +191,24 @@ class Witness:
                 self._report(key, f"{show_dot(dot)} covers {show_dot(other.dot)}, which has no smaller stamp (V1)")
         versions.by_dot[dot] = version
 
-    def record_dropped(self, rkey: bytes, old: bytes, wall_ms: int) -> None:
+    def record_dropped(self, row_key: bytes, old: bytes, wall_ms: int) -> None:
         """An owner dropped a record. If it was dead, its dots count as covered from now on (V8); if not, the checks miss it."""
-        if self._collection and is_dead(old, wall_ms) and not rkey.startswith(HINTS.prefix):
-            versions = self.keys[key_of(rkey)]
+        if self._collection and is_dead(old, wall_ms) and not row_key.startswith(HINTS.prefix):
+            versions = self.keys[key_of(row_key)]
             for actor, counter in record.unpack(old).vector:  # it may lack its values
                 versions.collected[actor] = max(counter, versions.collected.get(actor, 0))
             versions.collections.append((self._now_ms(), dict(versions.collected)))
 
-    def record_replaced(self, rkey: bytes, old: bytes, new: bytes, wall_ms: int) -> None:
+    def record_replaced(self, row_key: bytes, old: bytes, new: bytes, wall_ms: int) -> None:
         """An owner put a record over another one. Versions of removed members, and no others, may be dropped on this way (V8)."""
-        if not self._collection or rkey.startswith(HINTS.prefix):
+        if not self._collection or row_key.startswith(HINTS.prefix):
             return
         members = removed_members(old, wall_ms)
         if members:
             before, after = record.decode(old), record.decode(new)
             if (before.vector, before.cloud) == (after.vector, after.cloud):
                 removable = _dots(before) - _dots(record.decode(without_members(old, members)))
-                self.keys[key_of(rkey)].dropped_members |= removable - _dots(after)
+                self.keys[key_of(row_key)].dropped_members |= removable - _dots(after)
 
     def _report(self, key: bytes, text: str) -> None:
         self.violations.append(Violation("dots", key, text))

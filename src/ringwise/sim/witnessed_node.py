@@ -76,39 +76,41 @@ class WitnessedStore(Store):
     wall_ms: Callable[[], int]  # later than all clocks of the history
     owns: Callable[[int], bool]  # whether this node owns a slot: only what owners drop tells something about the others
 
-    def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+    def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
         # These states replace each other without siblings: those of 0.4.0 that need conversion, and votes on steps.
-        if needs_conversion(record) or rkey.startswith(HINTS.prefix):
-            super().put(slot, rkey, base, record)
+        if needs_conversion(record) or row_key.startswith(HINTS.prefix):
+            super().put(slot, row_key, base, record)
             return
         if self.owns(slot):
-            old = self.find(slot, rkey) or b""
+            old = self.find(slot, row_key) or b""
             if not record:
-                self.witness.record_dropped(rkey, old, self.wall_ms())
+                self.witness.record_dropped(row_key, old, self.wall_ms())
             elif old:
-                self.witness.record_replaced(rkey, old, record, self.wall_ms())
-        self.witness.record_stored(self.name, rkey, record)
-        super().put(slot, rkey, base, record)
+                self.witness.record_replaced(row_key, old, record, self.wall_ms())
+        self.witness.record_stored(self.name, row_key, record)
+        super().put(slot, row_key, base, record)
 
-    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
-        for slot, rkey, old in zip(slots, rkeys, present, strict=True):
+    def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
+        for slot, row_key, old in zip(slots, row_keys, present, strict=True):
             if self.owns(slot):
-                self.witness.record_dropped(rkey, old, self.wall_ms())
-            self.witness.record_stored(self.name, rkey, b"")
-        super().remove_many(slots, rkeys, present)
+                self.witness.record_dropped(row_key, old, self.wall_ms())
+            self.witness.record_stored(self.name, row_key, b"")
+        super().remove_many(slots, row_keys, present)
 
     def replace_many(
-        self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+        self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        return self._report(rkeys, records, super().replace_many(slots, rkeys, bases, records))
+        return self._report(row_keys, records, super().replace_many(slots, row_keys, bases, records))
 
-    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
-        return self._report(rkeys, records, super().take(slots, rkeys, records, in_haste))
+    def take(
+        self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
+    ) -> list[int]:
+        return self._report(row_keys, records, super().take(slots, row_keys, records, in_haste))
 
-    def _report(self, rkeys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
-        for position, rkey in enumerate(rkeys):
+    def _report(self, row_keys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
+        for position, row_key in enumerate(row_keys):
             if position not in refused and not needs_conversion(records[position]):
-                self.witness.record_stored(self.name, rkey, records[position])
+                self.witness.record_stored(self.name, row_key, records[position])
         return refused
 
 

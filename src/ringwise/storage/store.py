@@ -197,9 +197,9 @@ class Store(Records, StoreLog):
             engine, worker, self._free_list, self._scrub.pages_due, self.budget.account(clock_ms)
         )
         self._collections = LostCollections(engine.pages, self._summaries, self._reads, self._peek, self._forget)
-        for slot, rkey in map(split_storage_key, sorted(self._lost)):  # in the replay
-            if rkey not in self.tables[slot]:
-                self._collections.lose(slot, rkey)
+        for slot, row_key in map(split_storage_key, sorted(self._lost)):  # in the replay
+            if row_key not in self.tables[slot]:
+                self._collections.lose(slot, row_key)
         self.losses = Healing(
             engine,
             worker,
@@ -302,10 +302,10 @@ class Store(Records, StoreLog):
         self._checkpoints.add(job, then)
         self._background_position = 0
 
-    def has_lost(self, slot: int, rkey: bytes) -> bool:
+    def has_lost(self, slot: int, row_key: bytes) -> bool:
         """After a PageUnreadable: whether the record is a damaged one now (S4)."""
         self._collections.judge_faults()
-        return storage_key(slot, rkey) in self._lost and rkey not in self.tables[slot]
+        return storage_key(slot, row_key) in self._lost and row_key not in self.tables[slot]
 
     def take_unpurged(self) -> list[tuple[int, bytes]]:
         taken = []
@@ -320,8 +320,8 @@ class Store(Records, StoreLog):
         if not scrub.damaged:
             return []
         damaged, scrub.damaged = scrub.damaged, []
-        for slot, rkey in damaged:
-            if rkey and self._rewrite(slot, rkey):
+        for slot, row_key in damaged:
+            if row_key and self._rewrite(slot, row_key):
                 self._summaries.doubt(slot)
                 self._flush_due = True
         return damaged
@@ -347,15 +347,19 @@ class Store(Records, StoreLog):
             chunks = list(map(self.memory.as_logged, chunks))
         return self._log.append(chunks)
 
-    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
+    def take(
+        self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
+    ) -> list[int]:
         """Puts records of another owner past the log, if their keys are absent. Returns the positions of the others."""
         with suppress(LogFailed):  # `failed` tells it
             self._log.append([_NO_ROWS])  # the position names a flush (S6), so the next one needs another
-        if self.failed or is_memory_row(rkeys[0]):
-            return list(range(len(rkeys)))
-        others = self.put_absent(slots, rkeys, records)
-        if count := len(rkeys) - len(others):
-            size = sum(map(len, rkeys)) + sum(map(len, records)) - sum(len(rkeys[at] + records[at]) for at in others)
+        if self.failed or is_memory_row(row_keys[0]):
+            return list(range(len(row_keys)))
+        others = self.put_absent(slots, row_keys, records)
+        if count := len(row_keys) - len(others):
+            size = (
+                sum(map(len, row_keys)) + sum(map(len, records)) - sum(len(row_keys[at] + records[at]) for at in others)
+            )
             self._memtable_records += count
             self._memtable_bytes += size + ENTRY_BYTES * count
             self.is_in_haste = in_haste
@@ -370,20 +374,20 @@ class Store(Records, StoreLog):
         """Moves the log on, since its position names the next flush (S6) and its pages. Raises WritingEnded."""
         return self._log.append([_NO_ROWS])
 
-    def _in_memory(self, slot: int, rkeys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+    def _in_memory(self, slot: int, row_keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         """Returns those rows of a slot of which memory knows anything, with their records if these can be read."""
-        found = self._cache.entries_among(slot, rkeys) | self._ingested.rows_among(slot, rkeys)
+        found = self._cache.entries_among(slot, row_keys) | self._ingested.rows_among(slot, row_keys)
         for table in filter(None, (layer[slot] for layer in self.layers())):
-            found.update(filter(table.__contains__, rkeys))
+            found.update(filter(table.__contains__, row_keys))
         if self._lost:
-            found.update(rkey for rkey in rkeys if storage_key(slot, rkey) in self._lost)
-        return {rkey: self._peek(slot, rkey) for rkey in sorted(found)}
+            found.update(row_key for row_key in row_keys if storage_key(slot, row_key) in self._lost)
+        return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
-    def _note_ingested(self, rkeys: Iterable[bytes], in_haste: bool) -> None:
+    def _note_ingested(self, row_keys: Iterable[bytes], in_haste: bool) -> None:
         """Notes that the engine will have rows which pass the cache by. It gets one row key for each slot and bucket."""
         self._has_older = self._walks.on_disk = True
-        for rkey in rkeys:
-            self._evicted(rkey)
+        for row_key in row_keys:
+            self._evicted(row_key)
         self.is_in_haste = in_haste
         self._background_position = 0
 
@@ -392,15 +396,15 @@ class Store(Records, StoreLog):
         """Returns how full the memory for ingested rows is. At 1, they are flushed, and senders have to wait."""
         return self._ingested.new.size_bytes / (INGESTED_SHARE * self._memtable_bytes_max)
 
-    def put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+    def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Does the same for a caller that appends the records. Their flush leaves them out of the cache."""
-        others = self._put_absent(slots, rkeys, records)
-        if len(others) < len(rkeys):
+        others = self._put_absent(slots, row_keys, records)
+        if len(others) < len(row_keys):
             self._taken_slots.update(slots)
         return others
 
     def stage(
-        self, slot: int, rkey: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
+        self, slot: int, row_key: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
         """Has the next flush store the pages of an unpublished state (S10)."""
         size = min(self._memtable_bytes_max // 2, sum(tree.memory_bytes for tree in trees))
@@ -412,7 +416,7 @@ class Store(Records, StoreLog):
 
         with suppress(LogFailed):  # `background` tells it
             self._log.append([_NO_ROWS])  # as in `take`
-        self._stagings.append(Staging(storage_key(slot, rkey), trees, in_a_turn))
+        self._stagings.append(Staging(storage_key(slot, row_key), trees, in_a_turn))
         self._flush_due = True
 
     def flush_taken(self) -> bool:
@@ -654,7 +658,7 @@ class Store(Records, StoreLog):
 
     def _settle_until(self, deadline_ms: float, left: int) -> bool:
         """Settle rows of the summaries. Returns whether no more than so many are left."""
-        while self._summaries.unsettled > left or (not left and self._summaries.written_rkeys):
+        while self._summaries.unsettled > left or (not left and self._summaries.written_row_keys):
             self._summaries.settle(SETTLE_RUN)
             if self._clock_ms() >= deadline_ms:
                 break
@@ -674,7 +678,7 @@ class Store(Records, StoreLog):
         self._frozen_ms, self._logged_records = self._clock_ms(), 0
         self._early = self._draw_early()
         self._catch_up.give_up()
-        assert not (self._summaries.unsettled or self._summaries.written_rkeys)
+        assert not (self._summaries.unsettled or self._summaries.written_row_keys)
         summaries = rows.FrozenSummaries(self._summaries, self._scrub.freeze(self.position))
         dropped = self._dropped.freeze()
         self._frozen, self.tables = self.tables, self._spare_tables or empty_tables()
@@ -718,27 +722,27 @@ class Store(Records, StoreLog):
         """Returns the slots of which the next flush writes rows that the memtable lacks."""
         return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
-    def _shrink(self, revisions_bytes_max: int, slot: int, rkey: bytes) -> None:
+    def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
         """Of a collection that was flushed. Its stored pages and its revisions would fill the next memtable at once."""
         if not (self.writes_pages and self._frozen):
             return
-        self._frozen[slot][rkey] = after_flush(self._frozen[slot][rkey], revisions_bytes_max)
-        if (later := self.tables[slot].get(rkey)) is not None:
+        self._frozen[slot][row_key] = after_flush(self._frozen[slot][row_key], revisions_bytes_max)
+        if (later := self.tables[slot].get(row_key)) is not None:
             with suppress(PageCold, PageUnreadable):  # it stays as it is, until its next change or flush
-                self.tables[slot][rkey] = record = without_waiting(after_flush, later, revisions_bytes_max)
+                self.tables[slot][row_key] = record = without_waiting(after_flush, later, revisions_bytes_max)
                 self._collection_bytes += memory_size_of(record) - memory_size_of(later)
 
-    def _forget(self, slot: int, rkey: bytes) -> None:
+    def _forget(self, slot: int, row_key: bytes) -> None:
         """The record is lost with a page."""
-        self.tables[slot].pop(rkey, None)
+        self.tables[slot].pop(row_key, None)
         self._walks.forget_indexes()
-        self._scrub.damaged.append((slot, rkey))
+        self._scrub.damaged.append((slot, row_key))
         self._flush_due = True
 
     def _flushed(self, lost: list[tuple[int, bytes]], error: BaseException | None) -> None:
-        for slot, rkey in lost:
-            if storage_key(slot, rkey) not in self._lost:
-                self._collections.lose(slot, rkey)
+        for slot, row_key in lost:
+            if storage_key(slot, row_key) not in self._lost:
+                self._collections.lose(slot, row_key)
         if error is not None:  # memory and log still have everything
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
             self._checkpoints.fail(error)

@@ -122,7 +122,7 @@ def test_frames_are_of_one_incarnation() -> None:
     for group in opened:
         assert {row[1][:6] for row in group.rows} == {group.prefix}
     for reads in node.reads.open.values():
-        assert len({rkey[:6] for rkey in reads.rkeys}) <= 1
+        assert len({row_key[:6] for row_key in reads.row_keys}) <= 1
     cluster.run()
     assert len(heard.outcomes) == 80
 
@@ -187,14 +187,14 @@ def test_repair_brings_rows_of_all_buckets() -> None:
             assert at is not None
             put(cluster, at, b"k%d" % n, label.encode())
     store = cluster.stores[1]
-    lost = [rkey for rkey in store.records if key_of(rkey) in (b"k3", b"k4") and rkey[:2] != b"\xff\xff"]
+    lost = [row_key for row_key in store.records if key_of(row_key) in (b"k3", b"k4") and row_key[:2] != b"\xff\xff"]
     assert len(lost) == 4
-    for rkey in lost:
-        store.tree.apply(slot_of_row(rkey), rkey, store.records.pop(rkey)[:8], b"")
+    for row_key in lost:
+        store.tree.apply(slot_of_row(row_key), row_key, store.records.pop(row_key)[:8], b"")
     first.repair.begin()
     for _ in range(60):
         cluster.pass_time(100)
-    assert all(store.records.get(rkey) == cluster.stores[0].records[rkey] for rkey in lost)
+    assert all(store.records.get(row_key) == cluster.stores[0].records[row_key] for row_key in lost)
 
 
 def test_hints_of_a_flushed_bucket_are_void_and_the_others_arrive() -> None:
@@ -214,7 +214,7 @@ def test_hints_of_a_flushed_bucket_are_void_and_the_others_arrive() -> None:
     for _ in range(100):
         cluster.pass_time(50)
     assert first.hints.waiting == 0
-    held = {key_of(rkey) for rkey in cluster.stores[2].records if rkey[:2] != b"\xff\xff"}
+    held = {key_of(row_key) for row_key in cluster.stores[2].records if row_key[:2] != b"\xff\xff"}
     assert held == {b"a%d" % n for n in range(5)}
 
 
@@ -329,8 +329,8 @@ def test_where_the_last_write_wins_a_deletion_hides_what_is_older() -> None:
         node.begin(cluster.wall_ms, cluster.now_ms)
     second.write(b"k", Write(value=b"", tombstone=True), ONE, heard, 1)
     cluster.run()
-    rkey = first.bucket.row_key(b"k")
-    merged = versions.merge(cluster.stores[0].records[rkey], cluster.stores[1].records[rkey])
+    row_key = first.bucket.row_key(b"k")
+    merged = versions.merge(cluster.stores[0].records[row_key], cluster.stores[1].records[row_key])
     assert len(decode(merged).siblings) == 2
     assert first.bucket.visible_siblings(merged, cluster.wall_ms) == []
     assert len(versions.siblings(merged, cluster.wall_ms)) == 1

@@ -136,16 +136,16 @@ def test_n_shrinks_without_a_write_that_few_owners_have() -> None:
     create(cluster, "own", Settings(n=5))
     at = view(cluster.nodes[0], "own")
     write(cluster, at)
-    rkeys = [at.bucket.row_key(key) for key in KEYS]
-    for rkey, missing in zip(rkeys, cycle(combinations(cluster.stores, 2)), strict=False):
+    row_keys = [at.bucket.row_key(key) for key in KEYS]
+    for row_key, missing in zip(row_keys, cycle(combinations(cluster.stores, 2)), strict=False):
         for store in missing:
-            store.put(slot_of_row(rkey), rkey, store.records[rkey][:8], b"")
+            store.put(slot_of_row(row_key), row_key, store.records[row_key][:8], b"")
     assert isinstance(changed(cluster, lambda before: buckets.change(before, "own", Settings(n=3))), Document)
     settle(cluster)
-    for rkey in rkeys:
-        owners = cluster.nodes[0].topology.owners[slot_of_row(rkey)]
+    for row_key in row_keys:
+        owners = cluster.nodes[0].topology.owners[slot_of_row(row_key)]
         copies = sum(
-            bool(store.records.get(rkey))
+            bool(store.records.get(row_key))
             for node, store in zip(cluster.nodes, cluster.stores, strict=True)
             if node.id in owners
         )
@@ -160,12 +160,12 @@ def test_n_shrinks_without_a_linearizable_state_that_few_owners_have() -> None:
     for text in (b"old", b"new"):
         for key in KEYS[:30]:
             assert agreed(cluster, at, key, text)
-    rkeys = [at.bucket.row_key(key) for key in KEYS[:30]]
+    row_keys = [at.bucket.row_key(key) for key in KEYS[:30]]
     promised = ballot_of(cluster.nodes[0].clock.last + 1000, b"node-died!")
-    for rkey, missing in zip(rkeys, cycle(combinations(cluster.stores, 2)), strict=False):
+    for row_key, missing in zip(row_keys, cycle(combinations(cluster.stores, 2)), strict=False):
         for store in missing:
-            record = store.records[rkey]
-            store.put(slot_of_row(rkey), rkey, record[:8], Register(promised, NO_BALLOT, b"").encode())
+            record = store.records[row_key]
+            store.put(slot_of_row(row_key), row_key, record[:8], Register(promised, NO_BALLOT, b"").encode())
     assert isinstance(changed(cluster, lambda before: buckets.change(before, "own", Settings(n=3))), Document)
     settle(cluster)
     check_agreed(cluster, KEYS[:30])
@@ -179,10 +179,10 @@ def test_n_shrinks_after_first_linearizable_writes_that_one_owner_has_refused(mi
     at = view(cluster.nodes[(missing + 1) % 4], "own")
     for key in KEYS[:10]:
         put(cluster, at, key, b"older")
-        rkey, store = at.bucket.row_key(key), cluster.stores[missing]
-        before = store.records[rkey]
+        row_key, store = at.bucket.row_key(key), cluster.stores[missing]
+        before = store.records[row_key]
         put(cluster, at, key, b"old")
-        store.put(slot_of_row(rkey), rkey, store.records[rkey][:8], before)
+        store.put(slot_of_row(row_key), row_key, store.records[row_key][:8], before)
         assert agreed(cluster, at, key, b"new")
     assert isinstance(changed(cluster, lambda before: buckets.change(before, "own", Settings(n=3))), Document)
     settle(cluster)
@@ -233,9 +233,9 @@ def test_a_missed_write_is_repaired() -> None:
     cluster = Cluster(4, config=FAST)
     create(cluster, "own", Settings(n=4))
     write(cluster, view(cluster.nodes[0], "own"))
-    rkey = view(cluster.nodes[0], "own").bucket.row_key(KEYS[0])
+    row_key = view(cluster.nodes[0], "own").bucket.row_key(KEYS[0])
     store = cluster.stores[2]
-    store.put(slot_of_row(rkey), rkey, store.records[rkey][:8], b"")
+    store.put(slot_of_row(row_key), row_key, store.records[row_key][:8], b"")
     cluster.nodes[0].repair.begin()
     for _ in range(200):
         cluster.pass_time(50)
@@ -256,8 +256,8 @@ def test_a_flush_and_a_drop_end_the_rows_and_the_slots_are_used_again() -> None:
         assert isinstance(changed(cluster, lambda before: buckets.drop(before, "own")), Document)
         assert cluster.nodes[0].select("own") is None
     live = cluster.nodes[0].buckets
-    rows = {rkey for store in cluster.stores for rkey in store.records if rkey[:1] == b"\xc0"}
-    assert rows and all(any(low <= rkey[:6] < high for low, high in live.void_ranges()) for rkey in rows)
+    rows = {row_key for store in cluster.stores for row_key in store.records if row_key[:1] == b"\xc0"}
+    assert rows and all(any(low <= row_key[:6] < high for low, high in live.void_ranges()) for row_key in rows)
 
 
 def test_a_dropped_bucket_holds_no_member_back() -> None:

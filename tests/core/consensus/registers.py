@@ -15,5 +15,5 @@ def ballot_at(node, fast=False):
 def turn_into_registers(owners, key, ballot, base=b""):
     """These owners have accepted their ordinary record of the key with this ballot."""
     for node in owners:
-        rkey = node.bucket.row_key(key)
-        node.store.records[rkey] = Register(ballot, ballot, node.store.records[rkey], base).encode()
+        row_key = node.bucket.row_key(key)
+        node.store.records[row_key] = Register(ballot, ballot, node.store.records[row_key], base).encode()

@@ -54,10 +54,10 @@ def test_an_owner_confirms_a_settled_step_only_when_a_start_would_not_bring_it_b
     scene.command("a>", TRANSFER)
     node = scene.node("b")
     (group,) = node.step_acceptor.groups.values()
-    assert decode_row(node.store.find(node.step_acceptor._slot, group.rkey)).changes
+    assert decode_row(node.store.find(node.step_acceptor._slot, group.row_key)).changes
     notice = Settled(1, [SettledStep(group.name, SLOT, EVERYWHERE, group.settled)])
     node.receive(scene.back[scene.ids["a"], node.id], notice)
-    assert not decode_row(node.store.find(node.step_acceptor._slot, group.rkey)).changes
+    assert not decode_row(node.store.find(node.step_acceptor._slot, group.row_key)).changes
 
 
 def test_pending_changes_from_before_a_move_keep_the_new_owner_waiting(scene):
@@ -74,12 +74,12 @@ def test_a_set_does_not_get_the_dot_of_a_step_that_may_still_be_finished(scene):
     scene.command("a>", "SET k 1")
     scene.command("drop", "a>*", "AcceptStep")
     scene.command("a>", TRANSFER)
-    node, rkey = scene.node("a"), scene.node("a").bucket.row_key(b"k")
-    proposed = versions.seen_dots(node.writes.batches.proposed[rkey][1])
+    node, row_key = scene.node("a"), scene.node("a").bucket.row_key(b"k")
+    proposed = versions.seen_dots(node.writes.batches.proposed[row_key][1])
     assert scene.command("cut", "a") + scene.command("tick", 2 * TIMEOUT_MS) == ["a< -UNKNOWN"]
     assert not node.writes.batches.proposed
     assert scene.command("a>", "RW.AT one SET k 5") == ["a< OK"]
-    assert not proposed.has(*versions.newest(node.store.find(SLOT, rkey)).dot)
+    assert not proposed.has(*versions.newest(node.store.find(SLOT, row_key)).dot)
 
 
 def test_a_look_ignores_the_late_acknowledgement_of_an_earlier_write(scene):

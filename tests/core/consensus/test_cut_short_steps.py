@@ -38,7 +38,7 @@ def cache_with_a_chosen_step():
 
 def evict(scene, names, key):
     for node in map(scene.node, names):
-        node.store.victims += [rkey for rkey in node.store.records if rkey.endswith(key)]
+        node.store.victims += [row_key for row_key in node.store.records if row_key.endswith(key)]
         scene.step(node)
 
 

@@ -55,9 +55,9 @@ def test_a_new_node_does_not_vote_for_a_first_state_that_it_has_only_copied():
 def test_an_owner_does_not_take_such_a_state_for_its_damaged_record():
     cluster = accepted_by_one()
     a, b, c = cluster.owners
-    rkey = c.bucket.row_key(KEY)
-    c.store.damaged.add(rkey)
-    c.loader.load(SLOT, rkey, lambda: None, lambda _: None)
+    row_key = c.bucket.row_key(KEY)
+    c.store.damaged.add(row_key)
+    c.loader.load(SLOT, row_key, lambda: None, lambda _: None)
     c.store.loaded()
     cluster.until(lambda: not c.store.damaged)
     cluster.split(b)

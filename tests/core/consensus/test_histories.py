@@ -31,7 +31,7 @@ def test_a_key_that_becomes_linearizable_keeps_the_order_of_plain_writes(seed):
 
 FAULTS = {
     "nothing waits for the disk": (0.0, SyncedLog, "note", lambda _self: None),
-    "a plain SET passes an open step": (0.7, GuardedKeys, "__contains__", lambda _self, _rkey: False),
+    "a plain SET passes an open step": (0.7, GuardedKeys, "__contains__", lambda _self, _row_key: False),
     "a step whose outcome is unknown runs again": (0.0, Inquiry, "_find_out", lambda _self, _job: b"-"),
 }
 

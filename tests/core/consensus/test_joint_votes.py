@@ -21,7 +21,7 @@ def multi(value, keys=2):
 
 
 def rows(node):
-    return sum(STEPS in rkey for rkey, row in node.store.records.items() if row)
+    return sum(STEPS in row_key for row_key, row in node.store.records.items() if row)
 
 
 def test_the_rows_do_not_grow_with_the_groups_and_are_removed():
@@ -96,7 +96,9 @@ def history(seed, keeps_joint):
             yield (
                 vote := acceptor.vote(
                     holder,
-                    PrepareStep(1, epoch, **terms, settled=b"", rkeys=[], checksums=[], only_reads=False, keeps=False),
+                    PrepareStep(
+                        1, epoch, **terms, settled=b"", row_keys=[], checksums=[], only_reads=False, keeps=False
+                    ),
                 )
             )
             if not vote.refused:

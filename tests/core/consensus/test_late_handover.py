@@ -137,7 +137,7 @@ def test_a_late_write_on_the_disk_is_loaded_and_kept_while_it_cannot_be_read(fau
 def test_a_late_write_whose_row_is_lost_is_forgotten():
     scene, node = with_late_writes("k")
     (row,) = map(HINTS.row_key, node.late_writes.keys)
-    node.store.find = lambda slot, rkey, *_, find=node.store.find: b"" if rkey == row else find(slot, rkey)
+    node.store.find = lambda slot, row_key, *_, find=node.store.find: b"" if row_key == row else find(slot, row_key)
     scene.command("tick", 10)
     assert not node.late_writes.keys
 

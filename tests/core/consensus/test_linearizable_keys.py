@@ -142,15 +142,15 @@ def test_a_write_survives_the_collection_of_a_deleted_linearizable_key(rounds: i
     cluster.run()
     first.update(b"k", "delete", (), LINEARIZABLE, heard, 1)
     cluster.run()
-    rkey = first.bucket.row_key(b"k")
+    row_key = first.bucket.row_key(b"k")
     for number in range(rounds):
         owners = (second, third) if number == rounds - 1 else cluster.nodes
-        digest = cluster.stores[0].records[rkey][:8]
+        digest = cluster.stores[0].records[row_key][:8]
         stamp = max(node.clock.last for node in cluster.nodes) + 1_000
         for node in cluster.nodes:
             node.clock.last = stamp  # they are quiescent
         for node in owners:
-            node.tombstones._local.drop([(rkey, digest, None)], stamp, lambda: None)
+            node.tombstones._local.drop([(row_key, digest, None)], stamp, lambda: None)
             cluster.step(node)
     second.put(b"k", b"new", QUORUM, heard, 2)
     for _ in range(200):

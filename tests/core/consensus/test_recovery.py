@@ -129,7 +129,7 @@ def test_the_row_of_a_busy_group_drops_its_settled_changes_and_keeps_pending_one
 
     def has_changes_after(ms):
         owner.command("tick", ms)
-        return bool(decode_row(owner.a.store.records[group.rkey]).changes)
+        return bool(decode_row(owner.a.store.records[group.row_key]).changes)
 
     group = owner.promise()
     owner.votes.accept(group, group.asked, owner.a.topology.epoch, encode_chunk([SLOT], [NAME], [b""], [b""]))

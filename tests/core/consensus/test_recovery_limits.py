@@ -46,7 +46,7 @@ def test_a_row_has_lost_its_changes_when_the_other_owners_hear_that_they_are_set
     owner.settle()
     owner.command("hold", "c>a")
     owner.until(lambda: owner.notices)
-    assert not decode_row(owner.a.store.records[group.rkey]).changes
+    assert not decode_row(owner.a.store.records[group.row_key]).changes
 
 
 def test_pending_changes_do_not_keep_other_rows_from_shrinking(monkeypatch):
@@ -57,7 +57,7 @@ def test_pending_changes_do_not_keep_other_rows_from_shrinking(monkeypatch):
     group = accept(owner)
     owner.settle()
     owner.command("tick", 100)
-    assert not decode_row(owner.a.store.records[group.rkey]).changes
+    assert not decode_row(owner.a.store.records[group.row_key]).changes
 
 
 def test_remembered_joint_votes_drop_their_rows_in_turn_and_then_allow_quiescence(monkeypatch):

@@ -62,10 +62,10 @@ def test_a_set_that_a_linearizable_step_has_not_seen_is_kept_as_a_late_write(sce
     scene.command("cut", "c")
     scene.command("c>", "RW.AT one SET {k}a late")
     scene.send("a", "RW.AT linearizable MSET {k}a 1 {k}b 1")
-    holder, rkey = scene.node("a"), LIVE.row_key(b"{k}a")
+    holder, row_key = scene.node("a"), LIVE.row_key(b"{k}a")
     while not holder.step_acceptor.pending:
         scene.hop()
-    holder.store.records[rkey] = scene.node("c").store.records[rkey]
+    holder.store.records[row_key] = scene.node("c").store.records[row_key]
     scene.run()
     assert scene.output == ["a< OK"] and len(holder.late_writes.keys) == 1
 

@@ -43,8 +43,8 @@ def scene():
 def test_the_third_owner_stores_a_lock_without_a_sync(scene):
     assert scene.command("b>", LOCK) == ["b< OK"]
     assert scene.syncs == "abab"
-    rkey = scene.node("c").bucket.row_key(b"k")
-    assert scene.node("c").store.records[rkey] == scene.node("b").store.records[rkey]
+    row_key = scene.node("c").bucket.row_key(b"k")
+    assert scene.node("c").store.records[row_key] == scene.node("b").store.records[row_key]
 
 
 def test_its_answer_is_no_vote(scene):

@@ -22,18 +22,18 @@ slots = st.integers(0, 16383)
 
 
 def test_the_layouts_are_pinned() -> None:
-    rkey = BucketIncarnation(1, 2).row_key(b"key", b"row")
-    assert rkey == b"\0\1\0\0\0\2\0\3keyrow"
-    assert storage_key(0x0304, rkey) == b"\3\4\0\1\0\0\0\2" + hash48(b"key") + b"\0\3keyrow"
+    row_key = BucketIncarnation(1, 2).row_key(b"key", b"row")
+    assert row_key == b"\0\1\0\0\0\2\0\3keyrow"
+    assert storage_key(0x0304, row_key) == b"\3\4\0\1\0\0\0\2" + hash48(b"key") + b"\0\3keyrow"
     assert hash48(b"key").hex() == "bbea0d63a051"
 
 
 @given(buckets, keys, keys, slots)
 def test_keys_come_back(bucket: BucketIncarnation, key: bytes, row: bytes, slot: int) -> None:
-    rkey = bucket.row_key(key, row)
-    assert key_of(rkey) == key
-    assert split_storage_key(storage_key(slot, rkey)) == (slot, rkey)
-    assert rows_in([storage_key(slot, rkey)] * 2) == [(position_of(slot, key), rkey)] * 2
+    row_key = bucket.row_key(key, row)
+    assert key_of(row_key) == key
+    assert split_storage_key(storage_key(slot, row_key)) == (slot, row_key)
+    assert rows_in([storage_key(slot, row_key)] * 2) == [(position_of(slot, key), row_key)] * 2
 
 
 @given(st.lists(st.tuples(slots, buckets, keys), max_size=20))
@@ -57,10 +57,10 @@ def test_a_damaged_key_is_noticed(slot: int, key: bytes, data: st.DataObject) ->
 @given(st.binary(max_size=40))
 def test_garbage_is_refused(garbage: bytes) -> None:
     try:
-        slot, rkey = split_storage_key(garbage)
+        slot, row_key = split_storage_key(garbage)
     except RecordDamaged:
         return
-    assert storage_key(slot, rkey) == garbage
+    assert storage_key(slot, row_key) == garbage
 
 
 def test_a_key_past_the_length_field_is_refused() -> None:

@@ -25,5 +25,5 @@ def test_forms_checksums_and_stamps(seed):
 
 def test_slots():
     rng = random.Random(1)
-    rkeys = [BucketIncarnation(0, 1).row_key(bytes(rng.choices(b"ab{}", k=rng.randrange(7)))) for _ in range(300)]
-    assert slots_of_rows(rkeys) == list(map(slot_of_row, rkeys))
+    row_keys = [BucketIncarnation(0, 1).row_key(bytes(rng.choices(b"ab{}", k=rng.randrange(7)))) for _ in range(300)]
+    assert slots_of_rows(row_keys) == list(map(slot_of_row, row_keys))

@@ -72,9 +72,9 @@ def keys(own: bool, count: int) -> list[bytes]:
 class SlottedStore(DictStore):
     """A dict that minds the slots, as a real store does."""
 
-    def find(self, slot: int, rkey: bytes) -> bytes | None:
-        assert slot == slot_of_row(rkey)
-        return super().find(slot, rkey)
+    def find(self, slot: int, row_key: bytes) -> bytes | None:
+        assert slot == slot_of_row(row_key)
+        return super().find(slot, row_key)
 
 
 class NotedDots(DotSource):
@@ -133,9 +133,9 @@ class Keeper:
         """Records that were dropped."""
         return self.dots.dropped
 
-    def owners(self, rkey: bytes) -> list[NodeId]:
+    def owners(self, row_key: bytes) -> list[NodeId]:
         """The other nodes that own the key."""
-        return [owner for owner in self.topology.owners[slot_of_row(rkey)] if owner != self.me]
+        return [owner for owner in self.topology.owners[slot_of_row(row_key)] if owner != self.me]
 
     # -- what happens to the node
 
@@ -179,17 +179,17 @@ class Keeper:
             link.up = False
             self.peers.link_down(link)
 
-    def write(self, rkey: bytes, version: int, missed: Sequence[NodeId], size: int = 0) -> None:
+    def write(self, row_key: bytes, version: int, missed: Sequence[NodeId], size: int = 0) -> None:
         """The node stores a state that these owners do not get."""
-        self.store_state(rkey, state(version, size), missed)
+        self.store_state(row_key, state(version, size), missed)
 
-    def store_state(self, rkey: bytes, new: bytes, missed: Sequence[NodeId]) -> None:
-        slot = slot_of_row(rkey)
-        held = self.store.find(slot, rkey)
+    def store_state(self, row_key: bytes, new: bytes, missed: Sequence[NodeId]) -> None:
+        slot = slot_of_row(row_key)
+        held = self.store.find(slot, row_key)
         assert held is not None
-        self.journal.store(slot, rkey, held[: record.CHECKSUM_BYTES], new)
+        self.journal.store(slot, row_key, held[: record.CHECKSUM_BYTES], new)
         for owner in missed:
-            self.hints.keep(owner, [rkey], self.me not in self.topology.owners[slot])
+            self.hints.keep(owner, [row_key], self.me not in self.topology.owners[slot])
 
     def end_turn(self) -> None:
         """Logs and sends. A log may be torn after any chunk: even then no copy is there that no hint tells of."""
@@ -202,19 +202,21 @@ class Keeper:
         changed: set[bytes] = set()
         for chunk in self.chunks:
             columns = decode_chunk(chunk)
-            for rkey, base, new in zip(columns.rkeys, columns.bases, columns.records, strict=True):
-                held = self.disk.pop(rkey, b"")
+            for row_key, base, new in zip(columns.row_keys, columns.bases, columns.records, strict=True):
+                held = self.disk.pop(row_key, b"")
                 state = new if held[: record.CHECKSUM_BYTES] in (b"", base) else versions.merge(held, new)
                 if state:
-                    self.disk[rkey] = state
-            touched = {key_of(rkey)[6:] if rkey.startswith(BUCKET.prefix) else rkey for rkey in columns.rkeys}
-            for rkey in touched & self.disk.keys():
-                assert not self.is_guest(rkey) or any(
-                    BUCKET.row_key(node + rkey) in self.disk for node in self.everybody
+                    self.disk[row_key] = state
+            touched = {
+                key_of(row_key)[6:] if row_key.startswith(BUCKET.prefix) else row_key for row_key in columns.row_keys
+            }
+            for row_key in touched & self.disk.keys():
+                assert not self.is_guest(row_key) or any(
+                    BUCKET.row_key(node + row_key) in self.disk for node in self.everybody
                 )
-            changed.update(columns.rkeys)
-        for rkey in changed:  # by their checksums, since memory holds a large collection in another form
-            assert self.store.records.get(rkey, b"")[:8] == self.disk.get(rkey, b"")[:8]
+            changed.update(columns.row_keys)
+        for row_key in changed:  # by their checksums, since memory holds a large collection in another form
+            assert self.store.records.get(row_key, b"")[:8] == self.disk.get(row_key, b"")[:8]
         self.chunks.clear()
         self.peers.flush()
 
@@ -235,7 +237,7 @@ class Keeper:
         """The owner takes all that was sent to it; the row keys."""
         taken: list[bytes] = []
         for write in self.sent(owner):
-            taken += decode_chunk(write.chunk).rkeys
+            taken += decode_chunk(write.chunk).row_keys
             self.answer(owner, write)
         return taken
 
@@ -248,11 +250,12 @@ class Keeper:
 
     def rows(self) -> set[tuple[NodeId, bytes]]:
         """(Owner, row key) of each hint on the disk."""
-        names = [key_of(rkey) for rkey in self.disk if rkey.startswith(BUCKET.prefix)]
+        names = [key_of(row_key) for row_key in self.disk if row_key.startswith(BUCKET.prefix)]
         return {(name[:6], name[6:]) for name in names}
 
-    def is_guest(self, rkey: bytes) -> bool:
+    def is_guest(self, row_key: bytes) -> bool:
         """A copy that is here only until its owners have it."""
         return (
-            rkey[:BUCKET_BYTES] in self.shared.buckets.live and self.me not in self.topology.owners[slot_of_row(rkey)]
+            row_key[:BUCKET_BYTES] in self.shared.buckets.live
+            and self.me not in self.topology.owners[slot_of_row(row_key)]
         )

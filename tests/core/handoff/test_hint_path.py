@@ -86,28 +86,28 @@ class History:
         keeper.end_turn()
         self.check()
 
-    def write(self, rkey: bytes, choice: int) -> None:
-        owners = self.keeper.owners(rkey)
-        self.keeper.store.cold.discard(rkey)  # a write that meets a cold key loads it first
+    def write(self, row_key: bytes, choice: int) -> None:
+        owners = self.keeper.owners(row_key)
+        self.keeper.store.cold.discard(row_key)  # a write that meets a cold key loads it first
         self.version += 1
         missed = [owner for position, owner in enumerate(owners) if choice >> position & 1]
-        self.keeper.write(rkey, self.version, missed)
-        self.missed.update({(owner, rkey): self.version for owner in missed})
+        self.keeper.write(row_key, self.version, missed)
+        self.missed.update({(owner, row_key): self.version for owner in missed})
 
     def receive(self, owner: NodeId, frame: Write, event: str) -> None:
         chunk = decode_chunk(frame.chunk)
-        half = len(chunk.rkeys) // 2 if event == "take half" else len(chunk.rkeys)
+        half = len(chunk.row_keys) // 2 if event == "take half" else len(chunk.row_keys)
         if event == "ignore":
             return
         if event != "refuse":
-            for rkey, state in list(zip(chunk.rkeys, chunk.records, strict=True))[:half]:
+            for row_key, state in list(zip(chunk.row_keys, chunk.records, strict=True))[:half]:
                 version = int.from_bytes(state[10:18], "big")
-                self.taken[owner, rkey] = max(version, self.taken.get((owner, rkey), 0))
+                self.taken[owner, row_key] = max(version, self.taken.get((owner, row_key), 0))
         if event == "take":
             self.keeper.answer(owner, frame)
         else:
             taken = range(half) if event == "take half" else range(0)
-            self.keeper.answer(owner, frame, taken, range(len(taken), len(chunk.rkeys)))
+            self.keeper.answer(owner, frame, taken, range(len(taken), len(chunk.row_keys)))
 
     def check(self) -> None:
         """A restart now would know of everything that an owner still lacks."""
@@ -116,7 +116,7 @@ class History:
         assert lacking <= keeper.rows()
         assert keeper.hints.waiting == sum(keeper.hints.waiting_for().values())
         if keeper.hints.ready:
-            assert all(owner in keeper.hints.hints_of(rkey) for owner, rkey in lacking)
+            assert all(owner in keeper.hints.hints_of(row_key) for owner, row_key in lacking)
 
     def end_well(self) -> None:
         """Everybody is up again."""
@@ -145,22 +145,22 @@ def test_every_owner_gets_what_it_missed_and_nothing_is_kept_for_ever(steps: lis
     history.end_well()
     assert all(history.taken.get(each, 0) >= version for each, version in history.missed.items())
     keeper = history.keeper
-    assert not keeper.rows() and not any(keeper.is_guest(rkey) for rkey in keeper.disk)
+    assert not keeper.rows() and not any(keeper.is_guest(row_key) for row_key in keeper.disk)
 
 
 def test_a_hint_that_was_acknowledged_before_its_old_row_is_read_does_not_come_back() -> None:
     """It came back without a row: after a restart the copy was kept for ever, and the owner never got the next write."""
-    keeper, rkey = Keeper(), keys(False, 1)[0]
-    owner = keeper.owners(rkey)[0]
-    keeper.write(rkey, 1, [owner])
+    keeper, row_key = Keeper(), keys(False, 1)[0]
+    owner = keeper.owners(row_key)[0]
+    keeper.write(row_key, 1, [owner])
     keeper.end_turn()
     keeper.start()
     keeper.tick(SLOTS // SLOTS_LOADED)
     keeper.store.cold.clear()
-    keeper.write(rkey, 2, [owner])
+    keeper.write(row_key, 2, [owner])
     keeper.connect(owner)
     keeper.tick()
-    assert keeper.take(owner) == [rkey]
+    assert keeper.take(owner) == [row_key]
     assert not keeper.hints.waiting and keeper.rows()
     keeper.store.loaded()
     assert not keeper.hints.waiting
@@ -168,30 +168,30 @@ def test_a_hint_that_was_acknowledged_before_its_old_row_is_read_does_not_come_b
     look_through(keeper)
     keeper.end_turn()
     assert not keeper.disk
-    keeper.write(rkey, 3, [owner])
+    keeper.write(row_key, 3, [owner])
     keeper.end_turn()
-    assert keeper.rows() == {(owner, rkey)}
+    assert keeper.rows() == {(owner, row_key)}
 
 
 def test_the_counters_tell_what_was_kept_sent_and_taken() -> None:
     keeper = ready()
-    path, rkey = keeper.hints, keys(True, 1)[0]
-    first, second = keeper.owners(rkey)
+    path, row_key = keeper.hints, keys(True, 1)[0]
+    first, second = keeper.owners(row_key)
     assert path.is_quiescent
     for version in (1, 2):  # the second write renews the hints
-        keeper.write(rkey, version, [first, second])
+        keeper.write(row_key, version, [first, second])
         keeper.end_turn()
     assert (path.kept, path.waiting, path.waiting_for()) == (2, 2, {first: 1, second: 1})
     assert not path.is_quiescent
-    assert sorted(path.hints_of(rkey)) == sorted([first, second]) and not path.hints_of(keys(True, 2)[1])
+    assert sorted(path.hints_of(row_key)) == sorted([first, second]) and not path.hints_of(keys(True, 2)[1])
     keeper.connect(first)
     keeper.tick()
-    size = len(rkey) + len(state(2))
+    size = len(row_key) + len(state(2))
     assert (path.handed_over, path.bytes, path.sent_again) == (0, size, 0)
     (frame,) = keeper.sent(first)
     keeper.answer(first, frame)
     assert (path.handed_over, path.waiting, path.waiting_for()) == (1, 1, {second: 1})
-    assert path.hints_of(rkey) == [second]
+    assert path.hints_of(row_key) == [second]
     assert (path.dropped, path.unreadable) == (0, 0)
 
 
@@ -239,7 +239,7 @@ def test_hints_for_a_replaced_member_go_to_the_node_in_its_place() -> None:
 
 def test_hints_kept_before_and_after_a_replacement_are_counted_together() -> None:
     keeper = Keeper()
-    first, second = [rkey for rkey in keys(True, 20) if keeper.others[0] in keeper.owners(rkey)][:2]
+    first, second = [row_key for row_key in keys(True, 20) if keeper.others[0] in keeper.owners(row_key)][:2]
     keeper.hints.keep(keeper.others[0], [first])
     new = keeper.replace(keeper.others[0])
     keeper.hints.keep(keeper.others[0], [second])  # by a turn that does not know yet
@@ -267,7 +267,7 @@ def test_a_hint_for_a_member_long_gone_goes_to_the_present_owners_though_there_i
 def test_a_flushed_bucket_takes_its_hints_along_and_no_others(all_flushed: bool) -> None:
     """Little by little: there may be a million."""
     keeper = ready()
-    names = [key_of(rkey) for rkey in keys(True, 700)]
+    names = [key_of(row_key) for row_key in keys(True, 700)]
     flushed = [BucketIncarnation(1, 1).row_key(name) for name in names]
     stays = keys(True, 1)[0]
     owner = keeper.owners(stays)[0]
@@ -392,8 +392,8 @@ def test_all_hints_of_an_earlier_run_are_found(monkeypatch: pytest.MonkeyPatch) 
 
 def test_a_hint_that_was_forgotten_is_not_found_again() -> None:
     """Its name may still be listed."""
-    keeper, rkey = Keeper(), keys(True, 1)[0]
-    keeper.hints.keep(keeper.owners(rkey)[0], [rkey])
+    keeper, row_key = Keeper(), keys(True, 1)[0]
+    keeper.hints.keep(keeper.owners(row_key)[0], [row_key])
     keeper.end_turn()
     keeper.start()
     keeper.store.cold.clear()
@@ -404,8 +404,8 @@ def test_a_hint_that_was_forgotten_is_not_found_again() -> None:
 
 def test_the_index_is_whole_only_when_every_row_was_read() -> None:
     keeper, (first, second) = Keeper(), keys(True, 2)
-    for rkey in (first, second):
-        keeper.hints.keep(keeper.owners(rkey)[0], [rkey])
+    for row_key in (first, second):
+        keeper.hints.keep(keeper.owners(row_key)[0], [row_key])
     keeper.end_turn()
     keeper.start()
     keeper.tick(300)
@@ -415,8 +415,8 @@ def test_the_index_is_whole_only_when_every_row_was_read() -> None:
 
 
 def test_a_hint_whose_row_cannot_be_read_now_is_handed_over_all_the_same() -> None:
-    keeper, rkey = Keeper(), keys(True, 1)[0]
-    keeper.hints.keep(keeper.owners(rkey)[0], [rkey])
+    keeper, row_key = Keeper(), keys(True, 1)[0]
+    keeper.hints.keep(keeper.owners(row_key)[0], [row_key])
     keeper.end_turn()
     keeper.start()
     keeper.store.load = lambda *_: False  # type: ignore[method-assign]
@@ -488,14 +488,17 @@ def test_the_disk_is_asked_for_one_range_at_a_time() -> None:
 def test_the_rate_is_divided_by_the_number_of_senders(senders: int, size: int, ticks: int) -> None:
     """All others may hand over to one that is back; here it takes 1000 bytes a second of each of them, 10 in a tick."""
     keeper = ready(NodeConfig(hint_bytes_per_s=1000 * senders))
-    owner, rkey = keeper.others[0], next(rkey for rkey in keys(True, 20) if keeper.others[0] in keeper.owners(rkey))
+    owner, row_key = (
+        keeper.others[0],
+        next(row_key for row_key in keys(True, 20) if keeper.others[0] in keeper.owners(row_key)),
+    )
     for node in keeper.others[senders:]:
         del keeper.topology.members[node]
     keeper.connect(owner)
-    keeper.write(rkey, 1, [owner], size - len(rkey) - len(state(1)))
+    keeper.write(row_key, 1, [owner], size - len(row_key) - len(state(1)))
     keeper.tick()
-    assert keeper.take(owner) == [rkey] and keeper.hints.bytes == size
-    keeper.write(rkey, 2, [owner])
+    assert keeper.take(owner) == [row_key] and keeper.hints.bytes == size
+    keeper.write(row_key, 2, [owner])
     waited = 0
     while not keeper.links[owner].wire and waited < 1000:
         keeper.tick()
@@ -507,13 +510,13 @@ def test_the_bytes_of_a_frame_and_of_an_owner_are_limited() -> None:
     """A large value counts in full."""
     keeper = ready(NodeConfig(hint_bytes_in_flight_max=FRAME_BYTES))
     owner = keeper.others[0]
-    first, second = [rkey for rkey in keys(True, 20) if owner in keeper.owners(rkey)][:2]
+    first, second = [row_key for row_key in keys(True, 20) if owner in keeper.owners(row_key)][:2]
     keeper.write(first, 1, [owner], FRAME_BYTES - len(first) - len(state(1)))
     keeper.write(second, 1, [owner])
     keeper.connect(owner)
     keeper.tick()
     (frame,) = keeper.sent(owner)
-    assert decode_chunk(frame.chunk).rkeys == [first] and keeper.hints.bytes == FRAME_BYTES
+    assert decode_chunk(frame.chunk).row_keys == [first] and keeper.hints.bytes == FRAME_BYTES
     keeper.tick(5)
     assert not keeper.sent(owner)
     keeper.answer(owner, frame)
@@ -523,20 +526,20 @@ def test_the_bytes_of_a_frame_and_of_an_owner_are_limited() -> None:
 
 @pytest.mark.parametrize(("members", "whole"), [(200, True), (2000, False)])
 def test_a_large_collection_counts_as_what_is_sent_of_it(members: int, whole: bool) -> None:
-    keeper, rkey = ready(), keys(True, 1)[0]
-    owner = keeper.owners(rkey)[0]
+    keeper, row_key = ready(), keys(True, 1)[0]
+    owner = keeper.owners(row_key)[0]
     held = collection(members)
-    keeper.store_state(rkey, held, [owner])
+    keeper.store_state(row_key, held, [owner])
     keeper.connect(owner)
     keeper.tick()
-    assert keeper.hints.bytes == len(rkey) + (record.size_of(held) if whole else SENT_WHOLE_MAX)
+    assert keeper.hints.bytes == len(row_key) + (record.size_of(held) if whole else SENT_WHOLE_MAX)
 
 
 def test_a_key_that_is_gone_is_not_handed_over() -> None:
     """It was deleted, and all owners have dropped it (V8)."""
-    keeper, rkey = ready(), keys(True, 1)[0]
-    owner = keeper.owners(rkey)[0]
-    keeper.hints.keep(owner, [rkey])
+    keeper, row_key = ready(), keys(True, 1)[0]
+    owner = keeper.owners(row_key)[0]
+    keeper.hints.keep(owner, [row_key])
     keeper.connect(owner)
     keeper.tick()
     assert not keeper.sent(owner) and keeper.hints.is_quiescent and not keeper.disk
@@ -545,18 +548,18 @@ def test_a_key_that_is_gone_is_not_handed_over() -> None:
 def missed_by_one(keeper: Keeper, count: int) -> tuple[NodeId, list[bytes]]:
     """An owner, and so many keys of which it has missed a write."""
     owner = keeper.others[0]
-    rkeys = [rkey for rkey in keys(True, 5 * count) if owner in keeper.owners(rkey)][:count]
-    for rkey in rkeys:
-        keeper.write(rkey, 1, [owner])
+    row_keys = [row_key for row_key in keys(True, 5 * count) if owner in keeper.owners(row_key)][:count]
+    for row_key in row_keys:
+        keeper.write(row_key, 1, [owner])
     keeper.end_turn()
-    return owner, rkeys
+    return owner, row_keys
 
 
 def test_only_so_many_keys_are_loaded_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hints, "COLD_MAX", 3)
     keeper = ready()
-    owner, rkeys = missed_by_one(keeper, 8)
-    keeper.store.cold.update(rkeys)
+    owner, row_keys = missed_by_one(keeper, 8)
+    keeper.store.cold.update(row_keys)
     keeper.connect(owner)
     taken: list[bytes] = []
     for loading in (3, 3, 2):
@@ -565,28 +568,28 @@ def test_only_so_many_keys_are_loaded_at_once(monkeypatch: pytest.MonkeyPatch) -
         keeper.store.loaded()
         keeper.tick()
         taken += keeper.take(owner)
-    assert sorted(taken) == sorted(rkeys)
+    assert sorted(taken) == sorted(row_keys)
 
 
 def test_keys_that_cannot_be_loaded_are_tried_again_after_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hints, "COLD_MAX", 1)
     keeper = ready()
-    owner, rkeys = missed_by_one(keeper, 3)
-    keeper.store.cold.update(rkeys)
+    owner, row_keys = missed_by_one(keeper, 3)
+    keeper.store.cold.update(row_keys)
     load, asked = keeper.store.load, count()
     keeper.store.load = lambda *_: next(asked) < 0  # type: ignore[method-assign]
     keeper.connect(owner)
     keeper.tick(int(keeper.config.hint_pause_ms / 2 / TICK_MS))
-    assert next(asked) == len(rkeys)
+    assert next(asked) == len(row_keys)
     keeper.store.load = load  # type: ignore[method-assign]
     keeper.tick(int(keeper.config.hint_pause_ms / TICK_MS) + 1)
     taken: list[bytes] = []
-    for _ in rkeys:
+    for _ in row_keys:
         assert len(keeper.store.waiting) == 1
         keeper.store.loaded()
         keeper.tick()
         taken += keeper.take(owner)
-    assert sorted(taken) == sorted(rkeys)
+    assert sorted(taken) == sorted(row_keys)
 
 
 def test_a_hint_for_a_member_that_owns_the_key_no_more_goes_to_the_owners() -> None:
@@ -602,7 +605,7 @@ def test_a_hint_for_a_member_that_owns_the_key_no_more_goes_to_the_owners() -> N
 
 def test_a_frame_that_cannot_be_sent_leaves_its_hints() -> None:
     keeper = ready()
-    owner, rkeys = missed_by_one(keeper, 2)
+    owner, row_keys = missed_by_one(keeper, 2)
     ask, asked = keeper.peers.ask, count()
     keeper.peers.ask = lambda *_: next(asked) < 0  # type: ignore[method-assign]
     keeper.connect(owner)
@@ -610,12 +613,12 @@ def test_a_frame_that_cannot_be_sent_leaves_its_hints() -> None:
     assert next(asked) == 1 and keeper.hints.sent_again == 2
     keeper.peers.ask = ask  # type: ignore[method-assign]
     keeper.tick(int(keeper.config.hint_pause_ms / TICK_MS) + 1)
-    assert keeper.take(owner) == rkeys
+    assert keeper.take(owner) == row_keys
 
 
 def test_only_the_refused_keys_of_a_frame_are_sent_again() -> None:
     keeper = ready()
-    owner, rkeys = missed_by_one(keeper, 3)
+    owner, row_keys = missed_by_one(keeper, 3)
     keeper.connect(owner)
     keeper.tick()
     (frame,) = keeper.sent(owner)
@@ -624,7 +627,7 @@ def test_only_the_refused_keys_of_a_frame_are_sent_again() -> None:
     assert not keeper.peers.has_pending(frame.id)
     keeper.tick(int(keeper.config.hint_pause_ms * 1.5 / TICK_MS) + 1)
     (frame,) = keeper.sent(owner)
-    assert decode_chunk(frame.chunk).rkeys == [rkeys[0], rkeys[2]]
+    assert decode_chunk(frame.chunk).row_keys == [row_keys[0], row_keys[2]]
     keeper.answer(owner, frame)
     assert keeper.hints.is_quiescent and not keeper.peers.has_pending(frame.id)
 
@@ -633,16 +636,16 @@ def test_an_owner_answers_in_parts() -> None:
     """What it has not taken waits, and all of the frame is under way until it has answered for all."""
     keeper = ready(NodeConfig(hint_bytes_in_flight_max=1))
     owner = keeper.others[0]
-    rkeys = [rkey for rkey in keys(True, 20) if owner in keeper.owners(rkey)][:4]
-    for rkey in rkeys[:3]:
-        keeper.write(rkey, 1, [owner])
+    row_keys = [row_key for row_key in keys(True, 20) if owner in keeper.owners(row_key)][:4]
+    for row_key in row_keys[:3]:
+        keeper.write(row_key, 1, [owner])
     keeper.connect(owner)
     keeper.tick()
     (frame,) = keeper.sent(owner)
-    keeper.write(rkeys[3], 1, [owner])
+    keeper.write(row_keys[3], 1, [owner])
     keeper.answer(owner, frame, [1])
     keeper.answer(owner, frame, [1])
-    assert keeper.hints.handed_over == 1 and not keeper.hints.hints_of(rkeys[1])
+    assert keeper.hints.handed_over == 1 and not keeper.hints.hints_of(row_keys[1])
     keeper.tick()
     assert not keeper.sent(owner)
     keeper.answer(owner, frame, [0, 2])
@@ -650,25 +653,25 @@ def test_an_owner_answers_in_parts() -> None:
     assert keeper.hints.handed_over == 3
     keeper.tick()
     (frame,) = keeper.sent(owner)
-    keeper.write(rkeys[0], 2, [owner])
+    keeper.write(row_keys[0], 2, [owner])
     keeper.tick()
     assert not keeper.sent(owner)
     keeper.answer(owner, frame)
     keeper.tick()
-    assert keeper.take(owner) == [rkeys[0]]
+    assert keeper.take(owner) == [row_keys[0]]
 
 
 def test_a_key_that_is_written_while_it_is_under_way_is_sent_again() -> None:
     keeper = ready()
-    owner, (rkey,) = missed_by_one(keeper, 1)
+    owner, (row_key,) = missed_by_one(keeper, 1)
     keeper.connect(owner)
     keeper.tick()
     (frame,) = keeper.sent(owner)
-    keeper.write(rkey, 2, [owner])
+    keeper.write(row_key, 2, [owner])
     keeper.answer(owner, frame)
     assert keeper.hints.handed_over == 0
     keeper.tick()
-    assert keeper.take(owner) == [rkey] and keeper.hints.is_quiescent
+    assert keeper.take(owner) == [row_key] and keeper.hints.is_quiescent
 
 
 def test_what_was_flushed_while_it_was_under_way_is_not_sent_again() -> None:
@@ -710,9 +713,9 @@ def test_an_owner_with_another_topology_document_is_brought_up_to_date() -> None
 
 
 def test_a_handover_ignores_the_answer_to_another_request() -> None:
-    keeper, rkey = ready(), keys(True, 1)[0]
-    first, second = keeper.owners(rkey)
-    keeper.write(rkey, 1, [first])
+    keeper, row_key = ready(), keys(True, 1)[0]
+    first, second = keeper.owners(row_key)
+    keeper.write(row_key, 1, [first])
     keeper.connect(first)
     keeper.connect(second)
     keeper.tick()
@@ -732,7 +735,7 @@ def test_a_copy_that_is_not_in_memory_is_loaded_before_it_goes() -> None:
     keeper.store.cold.add(guest)
     keeper.end_turn()
     keeper.end_turn()
-    assert [rkey for rkey, _ in keeper.store.waiting] == [guest]
+    assert [row_key for row_key, _ in keeper.store.waiting] == [guest]
     assert keeper.rows() and guest in keeper.disk
     keeper.store.loaded()
     keeper.store.cold.add(guest)  # it has left the memory again

@@ -64,7 +64,7 @@ def test_t5_a_frame_of_a_handover_is_of_one_incarnation() -> None:
     first.end_turn()
     sent = [messages.decode(memoryview(frame)[8:]) for frame in cluster.links[first.id, third.id].wire]
     chunks = [decode_chunk(frame.chunk) for frame in sent if isinstance(frame, messages.Write)]
-    assert sorted(chunk.rkeys for chunk in chunks) == [[rows[0]], [rows[1]]]
+    assert sorted(chunk.row_keys for chunk in chunks) == [[rows[0]], [rows[1]]]
 
 
 def test_past_the_limit_hints_are_dropped_and_counted() -> None:
@@ -127,7 +127,7 @@ def test_a_handover_is_bounded_in_bytes_under_way(size: int) -> None:
     first.end_turn()
     assert sum(map(len, cluster.links[first.id, third.id].wire)) <= 2 * FRAME_BYTES + size + 10_000
     settle(cluster)
-    assert sum(rkey.startswith(LIVE.prefix) for rkey in cluster.stores[2].records) == 40
+    assert sum(row_key.startswith(LIVE.prefix) for row_key in cluster.stores[2].records) == 40
 
 
 def test_an_owner_that_acknowledges_nothing_is_sent_no_more_than_may_be_under_way() -> None:

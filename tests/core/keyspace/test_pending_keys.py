@@ -15,8 +15,8 @@ def with_pending(keys):
     scene = Scene(3, FAST)
     node = scene.node("a")
     for name in {*map(node.bucket.group_of, keys)}:
-        rkeys = [node.bucket.row_key(key) for key in keys if node.bucket.group_of(key) == name]
-        rows = [(node.bucket.slot_of(name), rkey, b"", b"new") for rkey in rkeys]
+        row_keys = [node.bucket.row_key(key) for key in keys if node.bucket.group_of(key) == name]
+        rows = [(node.bucket.slot_of(name), row_key, b"", b"new") for row_key in row_keys]
         node._shared.pending_rows.groups[node.bucket.row_key(name)] = encode_chunk(*zip(*rows, strict=True))
     return scene, node
 

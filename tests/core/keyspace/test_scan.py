@@ -143,8 +143,8 @@ def test_a_page_ends_with_the_shortest_answer() -> None:
     cluster = Cluster()
     a = cluster.nodes[0]
     fill(cluster)
-    for rkey in list(cluster.stores[0].records)[::2]:
-        del cluster.stores[0].records[rkey]
+    for row_key in list(cluster.stores[0].records)[::2]:
+        del cluster.stores[0].records[row_key]
     assert scan_all(cluster, a, 5) == by_position(KEYS)
 
 
@@ -309,9 +309,9 @@ def test_cold_keys_are_loaded_and_damaged_ones_fetched() -> None:
     cluster = Cluster()
     fill(cluster)
     store = cluster.stores[0]
-    rkeys = sorted(store.records)
-    store.cold |= set(rkeys[::2])
-    store.damaged |= set(rkeys[1:9:2])
+    row_keys = sorted(store.records)
+    store.cold |= set(row_keys[::2])
+    store.damaged |= set(row_keys[1:9:2])
     request = PageRequest(cluster.nodes[0], 0, 1000)
     cluster.run()
     while store.waiting:

@@ -30,7 +30,7 @@ class Cache(Moves):
         create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory"))
         self.nodes[0].change_buckets(create, lambda _: None)
         self.until(lambda: all(node.select("cache") for node in self.nodes))
-        self.rkey = self.view(self.nodes[0]).bucket.row_key(KEY)
+        self.row_key = self.view(self.nodes[0]).bucket.row_key(KEY)
 
     def view(self, node: Node) -> BucketView:
         view = node.select("cache")
@@ -54,11 +54,11 @@ class Cache(Moves):
 
     def evict(self, *nodes: Node) -> None:
         for node in nodes:
-            self.stores[self.nodes.index(node)].victims.append(self.rkey)
+            self.stores[self.nodes.index(node)].victims.append(self.row_key)
             self.step(node)
 
     def holders(self) -> list[Node]:
-        return [node for node in self.nodes if node.store.find(SLOT, self.rkey)]
+        return [node for node in self.nodes if node.store.find(SLOT, self.row_key)]
 
 
 def hash_arguments(fields: dict[bytes, bytes]) -> list[bytes | int]:
@@ -100,7 +100,7 @@ def test_v2_no_dot_is_issued_twice_after_an_older_copy_has_come_back() -> None:
     older, collisions = cache.read(a), alarms["dot_collision"]
     cache.set(a, b"evicted")
     cache.evict(a)
-    a.store.put(SLOT, cache.rkey, b"", older)
+    a.store.put(SLOT, cache.row_key, b"", older)
     cache.set(a, NEW)
     assert versions.value_of(cache.read(a), cache.wall_ms) == NEW and alarms["dot_collision"] == collisions
 
@@ -134,7 +134,7 @@ def test_many_evicted_collections_are_fetched_one_after_another() -> None:
     cache = Cache()
     a, arguments = cache.owners[0], tuple(hash_arguments({b"%d" % each: bytes(500) for each in range(100)}))
     for key in [b"{k}%d" % number for number in range(24)]:
-        cache.rkey = cache.view(a).bucket.row_key(key)
+        cache.row_key = cache.view(a).bucket.row_key(key)
         for _ in range(2):
             cache.view(a).update(key, "hash_set", arguments, QUORUM, heard := Heard(), 0)
             assert cache.is_acknowledged(heard)
@@ -210,7 +210,7 @@ def test_repair_finds_an_old_copy_whose_hint_was_lost():
     cache.heal()
     b.repair.begin()
     cache.until(lambda: not b.repair.running)
-    assert NEW in c.store.find(SLOT, cache.rkey) and b.repair.tally.differing == 1
+    assert NEW in c.store.find(SLOT, cache.row_key) and b.repair.tally.differing == 1
 
 
 def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
@@ -220,7 +220,7 @@ def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
     old = cache.read(a)
     cache.set(a, NEW)
     cache.read(a)
-    c.store.put(SLOT, cache.rkey, c.store.find(SLOT, cache.rkey)[:8], old)
+    c.store.put(SLOT, cache.row_key, c.store.find(SLOT, cache.row_key)[:8], old)
     cache.evict(a, b)
     c.repair.begin()
     cache.until(lambda: not c.repair.running)
@@ -373,7 +373,7 @@ def test_a_read_does_not_repair_with_a_record_that_its_node_has_replaced_and_evi
     cache.step(a)
     cache.evict(a)
     cache.until(lambda: 0 in heard.outcomes and cache.is_quiescent())
-    assert versions.value_of(a.store.find(SLOT, cache.rkey), cache.wall_ms) != OLD
+    assert versions.value_of(a.store.find(SLOT, cache.row_key), cache.wall_ms) != OLD
 
 
 @pytest.mark.parametrize("is_hash", [False, True])
@@ -405,7 +405,7 @@ def test_a_late_write_does_not_fill_a_register_that_began_after_an_eviction():
     cache.read(a)
     cache.evict(*cache.owners)
     assert not cache.read(a, LINEARIZABLE)
-    a._shared.late_writes.keep(cache.rkey, old)
+    a._shared.late_writes.keep(cache.row_key, old)
     cache.until(lambda: not a._shared.late_writes.keys)
     assert not cache.read(a, LINEARIZABLE)
 
@@ -436,7 +436,7 @@ def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, 
 def test_no_key_of_a_group_goes_on_from_a_copy_for_which_a_hint_waits(through, level, key):
     cache = Cache(3)
     a, b, c = cache.owners
-    cache.rkey = cache.view(a).bucket.row_key(key)
+    cache.row_key = cache.view(a).bucket.row_key(key)
 
     def append(node, value, level):
         cache.view(node).update(key, "append", (value, BYTES_MAX), level, heard := Heard(), 0)

@@ -20,8 +20,8 @@ def test_v2_a_node_that_lost_a_record_does_not_issue_the_lost_dots_again() -> No
     a.put(b"k", b"only here", ONE, heard, 1)
     cluster.run()
     store = cluster.stores[0]
-    ((rkey, lost),) = store.records.items()
-    store.damaged.add(rkey)
+    ((row_key, lost),) = store.records.items()
+    store.damaged.add(row_key)
     cluster.connect(a, b)
     cluster.connect(a, c)
     a.put(b"k", b"later", ONE, heard, 2)
@@ -30,10 +30,10 @@ def test_v2_a_node_that_lost_a_record_does_not_issue_the_lost_dots_again() -> No
         store.loaded()
     cluster.run()
     assert heard.outcomes[2][0] == "stored"
-    ((dot, value),) = [((s.actor, s.counter), s.value) for s in record.decode(store.records[rkey]).siblings]
+    ((dot, value),) = [((s.actor, s.counter), s.value) for s in record.decode(store.records[row_key]).siblings]
     assert value == b"later"
     assert dot not in [(s.actor, s.counter) for s in record.decode(lost).siblings]
-    merged = versions.merge(lost, store.records[rkey])
+    merged = versions.merge(lost, store.records[row_key])
     assert {s.value for s in versions.siblings(merged, 0)} == {b"only here", b"later"}, (
         "nothing is mistaken for the other"
     )

@@ -76,7 +76,7 @@ class Meeting(Scene):
     def logged(self, name="c"):
         """Returns the rows of each chunk in the log."""
         chunks = map(decode_chunk, self.node(name).store.log)
-        return [[*zip(chunk.rkeys, chunk.records, strict=True)] for chunk in chunks]
+        return [[*zip(chunk.row_keys, chunk.records, strict=True)] for chunk in chunks]
 
     def write_frame(self, record, base=UNKNOWN, name="c"):
         """Returns the replies of that turn."""
@@ -339,7 +339,7 @@ def test_a_log_with_a_torn_end_has_the_late_write_or_the_hint_that_it_replaces()
     scene.command("deliver")
     rows = {}
     for chunk in map(decode_chunk, scene.node("d").store.log):
-        rows |= zip(chunk.rkeys, chunk.records, strict=True)
+        rows |= zip(chunk.row_keys, chunk.records, strict=True)
         if any(map(is_late_write, rows)):
             break
         assert any(state for row, state in rows.items() if row.startswith(HINTS.prefix))

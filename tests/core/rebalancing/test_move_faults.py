@@ -158,8 +158,8 @@ def surplus_copy_is_deleted_unasked(patch: Patch) -> None:
     """A copy is deleted, although no owner has said that it has the record."""
 
     def delete(self, digests):
-        for rkey in digests:
-            self._hints.note_unneeded(rkey)
+        for row_key in digests:
+            self._hints.note_unneeded(row_key)
         return True
 
     patch.setattr(SurplusCopies, "_ask_owners", delete)

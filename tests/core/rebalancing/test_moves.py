@@ -168,8 +168,8 @@ def test_copies_in_a_damaged_place_are_left_out_and_reported() -> None:
     keys = [key for key in (b"key-%d" % i for i in range(50)) if not d.topology.stores(d.id, slot_of(key))]
     write(cluster, d, 50)
     for key in keys:
-        rkey = LIVE.row_key(key)
-        store.records[rkey] = next(other.records[rkey] for other in cluster.stores if rkey in other.records)
+        row_key = LIVE.row_key(key)
+        store.records[row_key] = next(other.records[row_key] for other in cluster.stores if row_key in other.records)
     names, damaged = store.names, slot_of(keys[0]) << POSITION_BITS
 
     def fail(bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:

@@ -36,11 +36,11 @@ class Outage:
 
     def write(self, keys, at=(0, 1), age_ms=60_000, **fields):
         stores, write = [self.cluster.stores[number] for number in at], Write(**{"value": b"v"} | fields)
-        for rkey in map(LIVE.row_key, keys):
-            old = stores[0].records.get(rkey, b"")
+        for row_key in map(LIVE.row_key, keys):
+            old = stores[0].records.get(row_key, b"")
             record = self.dots[at[0]].write(old, write, stamp_at(self.cluster.wall_ms - age_ms))
             for store in stores:
-                store.put(slot_of_row(rkey), rkey, old[:8], record)
+                store.put(slot_of_row(row_key), row_key, old[:8], record)
 
     def until(self, is_done, ms, tick_ms=10):
         """Returns whether it is done in time."""
@@ -71,7 +71,9 @@ def test_old_differences_are_copied_in_bulk_and_logged(keys, missed):
     outage.repair.begin()
     assert outage.until(lambda: not outage.repair.running, CONFIG.repair_confirm_ms // 4) and outage.is_equal()
     assert outage.repair.tally.received == outage.repair.tally.differing == len(keys)
-    assert {rkey for chunk in outage.store.log for rkey in decode_chunk(chunk).rkeys} == set(map(LIVE.row_key, keys))
+    assert {row_key for chunk in outage.store.log for row_key in decode_chunk(chunk).row_keys} == set(
+        map(LIVE.row_key, keys)
+    )
 
 
 def test_young_differences_get_their_second_look():
@@ -93,13 +95,13 @@ def test_a_copy_keeps_what_only_this_node_has_and_the_peers_get_it():
 
 
 def test_a_damaged_record_is_not_copied():
-    outage, rkey = Outage(), LIVE.row_key(TAGGED[0])
+    outage, row_key = Outage(), LIVE.row_key(TAGGED[0])
     outage.write(TAGGED)
     for store in outage.cluster.stores[:2]:
-        store.records[rkey] += b"rot"
+        store.records[row_key] += b"rot"
     outage.repair.begin()
     assert outage.until(lambda: not outage.repair.running, 10_000)
-    assert outage.cluster.stores[0].records.keys() - outage.store.records.keys() == {rkey}
+    assert outage.cluster.stores[0].records.keys() - outage.store.records.keys() == {row_key}
     assert list(outage.repair.report.left_out.values()) == [{slot_of(TAGGED[0])}] * 2
 
 
@@ -143,7 +145,7 @@ def test_a_turn_joins_only_a_part_of_a_page():
     outage.write(TAGGED)
     outage.repair.begin()
     assert outage.until(outage.is_equal, 500)
-    assert max(len(decode_chunk(chunk).rkeys) for chunk in outage.store.log) == JOINS_MAX
+    assert max(len(decode_chunk(chunk).row_keys) for chunk in outage.store.log) == JOINS_MAX
 
 
 SLOT = slot_of(b"tag")
@@ -202,10 +204,10 @@ def test_the_rest_of_a_leaf_is_not_read_once_its_difference_is_found(monkeypatch
 def test_a_large_leaf_is_not_read_for_a_write_that_was_under_way(monkeypatch):
     outage = LargeLeaf(monkeypatch)
     outage.write(LEAF[:1])
-    rkey, records_in = LIVE.row_key(LEAF[0]), outage.store.records_in
+    row_key, records_in = LIVE.row_key(LEAF[0]), outage.store.records_in
 
     def arrive(slot):
-        outage.store.put(slot, rkey, None, outage.cluster.stores[0].records[rkey])
+        outage.store.put(slot, row_key, None, outage.cluster.stores[0].records[row_key])
         return records_in(slot)
 
     outage.store.records_in = arrive

@@ -109,7 +109,7 @@ def test_it_gets_the_rows_of_every_bucket_and_none_of_one_that_was_flushed() -> 
             at.get(b"key-%d" % i, ONE, heard, i)
         there = [bool(record) for _, record in heard.outcomes.values()]
         assert there == [label != "9"] * 300
-    assert {rkey[:6] for rkey in cluster.stores[2].records} <= {*new.buckets.live, BucketIncarnation(9, 1).prefix}
+    assert {row_key[:6] for row_key in cluster.stores[2].records} <= {*new.buckets.live, BucketIncarnation(9, 1).prefix}
 
 
 def test_impossible_replacements_are_refused() -> None:
@@ -280,10 +280,10 @@ def test_a_write_of_an_earlier_epoch_that_waited_for_the_disk_is_refused() -> No
     cluster = Cluster(config=FAST)
     write(cluster, cluster.nodes[0], 1)
     first, second, _ = cluster.nodes
-    rkey = LIVE.row_key(b"key-0")
-    cluster.stores[1].cold.add(rkey)
+    row_key = LIVE.row_key(b"key-0")
+    cluster.stores[1].cold.add(row_key)
     old = messages.Write(77, second.topology.epoch, second.clock.last, b"")
-    chunk = encode_chunk([slot_of(b"key-0")], [rkey], [b""], [cluster.stores[0].records[rkey]])
+    chunk = encode_chunk([slot_of(b"key-0")], [row_key], [b""], [cluster.stores[0].records[row_key]])
     link = cluster.back[first.id, second.id]
     second.receive(link, messages.Write(77, old.epoch, old.stamp, chunk))
     cluster.step(second)
@@ -419,7 +419,7 @@ def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at
     _, new = empty_third(cluster)
     reads, receivers = [], cluster.nodes[0]._receivers
     read = receivers[messages.Read]
-    receivers[messages.Read] = lambda link, message: (reads.extend(message.rkeys), read(link, message))
+    receivers[messages.Read] = lambda link, message: (reads.extend(message.row_keys), read(link, message))
 
     def serve_a_client():
         if clients_at is not None:
@@ -487,16 +487,16 @@ def test_a_second_donor_lists_only_the_slots_that_differ_and_its_records_merge(h
     cluster = Cluster(config=FAST)
     write(cluster, cluster.nodes[0], 600)
     _, new = empty_third(cluster)
-    rkey, states = LIVE.row_key(b"key-1"), []
+    row_key, states = LIVE.row_key(b"key-1"), []
     for number, (node, store) in enumerate(zip(cluster.nodes[:2], cluster.stores, strict=False)):
-        old = store.records[rkey]
+        old = store.records[row_key]
         states.append(DotSource(b"other%d" % number, b"inc1").put(old, b"sibling", versions.max_stamp(old) + 1))
-        store.put(slot_of(b"key-1"), rkey, old[:8], states[-1])
+        store.put(slot_of(b"key-1"), row_key, old[:8], states[-1])
         if has_cache:
             node.repair.responder._live = {LIVE.prefix, BucketIncarnation(20, first_incarnation("memory")).prefix}
     pages = [listed_by(node) for node in cluster.nodes[:2]]
     fill(cluster, new)
-    assert cluster.stores[2].records[rkey] == versions.merge(*states)
+    assert cluster.stores[2].records[row_key] == versions.merge(*states)
     fewer, more = sorted(map(sum, pages))
     assert more == 600 and (fewer == 600 if has_cache else fewer < 5)
 
@@ -525,9 +525,9 @@ def test_all_donors_give_a_round_of_slots_before_a_flush():
     cluster = Cluster(config=replace(FAST, memtable_bytes=30_000))
     write(cluster, cluster.nodes[0], 400)
     for store, is_even in zip(cluster.stores, (True, False), strict=False):
-        for rkey, record in list(store.records.items()):
-            if slot_of_row(rkey) % 2 == is_even:
-                store.put(slot_of_row(rkey), rkey, record[:8], b"")
+        for row_key, record in list(store.records.items()):
+            if slot_of_row(row_key) % 2 == is_even:
+                store.put(slot_of_row(row_key), row_key, record[:8], b"")
     _, new = empty_third(cluster)
     store, flushes = cluster.stores[2], [[]]
 
@@ -662,12 +662,12 @@ def test_a_page_that_meets_a_full_disk_is_fetched_again() -> None:
 
 def test_a_collection_with_missing_changes_is_copied_through_the_log() -> None:
     """The log gets only the changes of such a record. Without their base, a replay would take its members for removed."""
-    cluster, rkey, writer, other = Cluster(config=FAST), LIVE.row_key(b"k"), b"a" * 16, b"b" * 16
+    cluster, row_key, writer, other = Cluster(config=FAST), LIVE.row_key(b"k"), b"a" * 16, b"b" * 16
     state = Record([(writer, 1), (other, 1)], [], [Sibling(writer, 1, 1000, 0, 0, "\0s", False, b"member")])
     record = indexed_collection.encode(state, [(other, 1)]).encoded()
     for store in cluster.stores:
-        store.put(slot_of(b"k"), rkey, b"", record)
+        store.put(slot_of(b"k"), row_key, b"", record)
     _, new = empty_third(cluster)
     fill(cluster, new)
-    assert any(rkey in chunk for chunk in cluster.stores[2].log)
-    assert new.bootstrap.received == 1 and cluster.stores[2].records[rkey][:8] == record[:8]
+    assert any(row_key in chunk for chunk in cluster.stores[2].log)
+    assert new.bootstrap.received == 1 and cluster.stores[2].records[row_key][:8] == record[:8]

@@ -63,7 +63,7 @@ def test_each_peer_gets_one_frame_with_the_writes_of_its_keys():
     heard = scene.put()
     for peer, (write,) in scene.sent(messages.Write).items():
         expected = [row_key(key) for key in scene.keys if peer in scene.owners(key)]
-        assert decode_chunk(write.chunk).rkeys == expected
+        assert decode_chunk(write.chunk).row_keys == expected
     scene.cluster.run()
     assert [kind for kind, _ in heard.outcomes.values()] == ["stored"] * 40
     assert all(scene.holders(key) == scene.owners(key) for key in scene.keys)
@@ -110,7 +110,7 @@ def test_a_read_asks_no_more_owners_than_it_needs_in_one_frame_each(owned):
     heard = scene.get()
     sent = scene.sent(messages.Read)
     assert max(map(len, sent.values())) == 1
-    assert sum(len(read.rkeys) for reads in sent.values() for read in reads) == 40 * (2 - owned)
+    assert sum(len(read.row_keys) for reads in sent.values() for read in reads) == 40 * (2 - owned)
     scene.cluster.run()
     assert scene.values(heard) == [b"of " + key for key in scene.keys]
 

@@ -123,10 +123,10 @@ def test_a_set_of_a_guarded_key_hides_no_later_write(level, reason, later):
     cluster = SlowOwner(level)
     cluster.forward("set", reason)
     cluster.delay_frames_between_owners()
-    guarded, rkey = cluster.first._shared.guarded, cluster.first.bucket.row_key(b"k")
-    guarded.add(rkey)
+    guarded, row_key = cluster.first._shared.guarded, cluster.first.bucket.row_key(b"k")
+    guarded.add(row_key)
     cluster.run()
-    guarded.remove([rkey])
+    guarded.remove([row_key])
     cluster.write_after_its_reply(later, reason)
     assert cluster.last_value() == LATER[later]
 

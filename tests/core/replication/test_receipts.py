@@ -127,7 +127,7 @@ def test_a_lone_step_needs_no_prepare(step):
 
 
 def receipts_at(queue, name):
-    return [rkey for rkey in queue.node(name).store.records if is_internal_key(key_of(rkey))]
+    return [row_key for row_key in queue.node(name).store.records if is_internal_key(key_of(row_key))]
 
 
 @pytest.mark.parametrize("lacking", "ab")

@@ -36,9 +36,9 @@ def replayed(log: list[bytes], from_chunk: int) -> dict[bytes, bytes]:
     states: dict[bytes, bytes] = {}
     for chunk in log[from_chunk:]:
         columns = decode_chunk(chunk)
-        for rkey, base, record in zip(columns.rkeys, columns.bases, columns.records, strict=True):
-            held = states.get(rkey, b"")
-            states[rkey] = record if held[:8] == base else versions.merge(held, record)
+        for row_key, base, record in zip(columns.row_keys, columns.bases, columns.records, strict=True):
+            held = states.get(row_key, b"")
+            states[row_key] = record if held[:8] == base else versions.merge(held, record)
     return states
 
 
@@ -99,8 +99,8 @@ def test_acknowledged_writes_are_stored_and_logged(steps: list[Step]) -> None:
             for i in chosen:
                 write = Write(b"%d" % stamp, context=Context() if what == "blind" else None)
                 states[who][i] = WRITERS[who].write(states[who][i], write, stamp)
-            slots, rkeys = [slot_of(keys[i]) for i in chosen], [rows[i] for i in chosen]
-            chunk = encode_chunk(slots, rkeys, bases, [states[who][i] for i in chosen])
+            slots, row_keys = [slot_of(keys[i]) for i in chosen], [rows[i] for i in chosen]
+            chunk = encode_chunk(slots, row_keys, bases, [states[who][i] for i in chosen])
             frame: messages.Write | Read = messages.Write(next(NAMES) + 1000, epoch, stamp, chunk)
             owner.take(frame)
             pending[frame.id] = {0, 1}
@@ -108,7 +108,7 @@ def test_acknowledged_writes_are_stored_and_logged(steps: list[Step]) -> None:
             owner.take(list(owner.sent.values())[-1 - number % len(owner.sent)])
         elif what == "read":
             digests = [states[who][i][:8] for i in range(3)]
-            held = [owner.store.records.get(rkey, b"") for rkey in rows]
+            held = [owner.store.records.get(row_key, b"") for row_key in rows]
             frame = Read(next(NAMES) + 1000, epoch, False, [slot_of(key) for key in keys], rows, digests)
             asking[frame.id] = list(zip(states[who], held, strict=True))
             owner.take(frame)
@@ -138,11 +138,11 @@ def test_acknowledged_writes_are_stored_and_logged(steps: list[Step]) -> None:
             assert isinstance(asked, messages.Write)
             columns = decode_chunk(asked.chunk)
             for i in positions:
-                rkey, record = columns.rkeys[i], columns.records[i]
-                assert versions.covers(owner.store.records[rkey], record)
-                assert versions.covers(logged[rkey], record)
-        for rkey in rows:
-            assert logged.get(rkey, b"") == owner.store.records.get(rkey, b"")
+                row_key, record = columns.row_keys[i], columns.records[i]
+                assert versions.covers(owner.store.records[row_key], record)
+                assert versions.covers(logged[row_key], record)
+        for row_key in rows:
+            assert logged.get(row_key, b"") == owner.store.records.get(row_key, b"")
     assert not any(pending.values()), "everything that was asked is answered"
 
 
@@ -150,14 +150,14 @@ def test_a_merged_collection_is_logged() -> None:
     """Two nodes add members to their own states. The owner has an indexed collection with all of them, also after a restart."""
     with opening(ALWAYS):
         owner, key = Owner(), b"%d" % next(NAMES)
-        slot, rkey = slot_of(key), BucketIncarnation(0, 1).row_key(key)
+        slot, row_key = slot_of(key), BucketIncarnation(0, 1).row_key(key)
         states = [b""] * len(WRITERS)
         for number, who in enumerate((0, 1, 0, 0, 1, 1, 0)):
             before, stamp = states[who], owner.node.clock.last + 2
             states[who] = AddMembers((b"%d" % number,), 1 << 20).apply(WRITERS[who], before, stamp, 0)
-            chunk = encode_rows([(slot, rkey, before[:8], states[who])])
+            chunk = encode_rows([(slot, row_key, before[:8], states[who])])
             owner.take(messages.Write(next(NAMES) + 1000, owner.node.topology.epoch, stamp, chunk))
             owner.end_turn()
-            held = owner.store.records[rkey]
-            assert replayed(owner.store.log, owner.began)[rkey][:8] == held[:8]
+            held = owner.store.records[row_key]
+            assert replayed(owner.store.log, owner.began)[row_key][:8] == held[:8]
             assert set(versions.members(held, 0) or ()) == {b"%d" % each for each in range(number + 1)}

@@ -71,20 +71,20 @@ class NotedHints:
     def __init__(self) -> None:
         self.kept: list[tuple[bytes, list[bytes], bool]] = []
 
-    def hints_of(self, _rkey: bytes) -> list[bytes]:
+    def hints_of(self, _row_key: bytes) -> list[bytes]:
         return []
 
-    def room_for(self, _owner: bytes, _rkeys: Sequence[bytes]) -> bool:
+    def room_for(self, _owner: bytes, _row_keys: Sequence[bytes]) -> bool:
         return True
 
-    def keep(self, owner: bytes, rkeys: Sequence[bytes], counted: bool) -> None:
-        self.kept.append((owner, list(rkeys), counted))
+    def keep(self, owner: bytes, row_keys: Sequence[bytes], counted: bool) -> None:
+        self.kept.append((owner, list(row_keys), counted))
 
 
 class FullHints(NotedHints):
     """Has no room for one more."""
 
-    def room_for(self, _owner: bytes, _rkeys: Sequence[bytes]) -> bool:
+    def room_for(self, _owner: bytes, _row_keys: Sequence[bytes]) -> bool:
         return False
 
 
@@ -185,7 +185,7 @@ def test_r2_a_refused_write_leaves_no_hint_either() -> None:
     (answer,) = owner.answers(frame)
     assert answer.refused == [(position, messages.FAR_STAMP) for position in range(len(KEYS))]
     assert not owner.store.records and not owner.store.log
-    assert [owner.node.hints.hints_of(rkey) for rkey in RKEYS] == [[]] * len(KEYS)
+    assert [owner.node.hints.hints_of(row_key) for row_key in RKEYS] == [[]] * len(KEYS)
 
 
 def test_t3_no_write_is_applied_before_the_cluster_is_formed() -> None:
@@ -214,7 +214,7 @@ def test_v7_a_stamp_that_confirms_a_step_of_the_clock_is_accepted() -> None:
 def test_r2_a_fallback_node_keeps_a_hint_with_each_key() -> None:
     owner = Owner()
     assert owner.answers(structs.replace(owner.write(), owner=owner.third.id)) == [WriteReply(7, [], [], [])]
-    assert [owner.node.hints.hints_of(rkey) for rkey in RKEYS] == [[owner.third.id]] * len(KEYS)
+    assert [owner.node.hints.hints_of(row_key) for row_key in RKEYS] == [[owner.third.id]] * len(KEYS)
     (answer,) = owner.answers(Read(8, owner.topology.epoch, False, SLOTS[:1], RKEYS[:1], [b""]))
     assert isinstance(answer, ReadReply) and answer.hinted == [owner.third.id]
     (answer,) = owner.answers(owner.read())
@@ -235,7 +235,7 @@ def test_t5_only_the_slots_that_changed_are_refused() -> None:
     stale = structs.replace(owner.write(), epoch=owner.topology.epoch - 1)
     assert owner.answers(stale) == [WriteReply(7, [0, 2], [], [(1, messages.STALE)])]
     assert owner.store.records == {RKEYS[0]: VALUES[0], RKEYS[2]: VALUES[2]}
-    assert [decode_chunk(chunk).rkeys for chunk in owner.store.log] == [[RKEYS[0], RKEYS[2]]]
+    assert [decode_chunk(chunk).row_keys for chunk in owner.store.log] == [[RKEYS[0], RKEYS[2]]]
     expected = ReadReply(8, [0, 2], [(0, VALUES[0]), (2, VALUES[2])], [(1, messages.STALE)])
     for _ in range(2):
         assert owner.answers(structs.replace(owner.read(), epoch=owner.topology.epoch - 1)) == [expected]
@@ -247,7 +247,7 @@ def test_reads_of_a_newer_epoch_or_a_flushed_bucket_are_refused() -> None:
     owner = Owner()
     owner.answers(owner.write())
     newer = structs.replace(owner.read(), epoch=owner.topology.epoch + 1)
-    void = structs.replace(owner.read(), rkeys=[BucketIncarnation(0, 2).row_key(key) for key in KEYS])
+    void = structs.replace(owner.read(), row_keys=[BucketIncarnation(0, 2).row_key(key) for key in KEYS])
     for frame, reason in ((newer, messages.BEHIND), (void, messages.STALE)):
         assert owner.answers(frame) == [ReadReply(8, [], [], [(position, reason) for position in range(len(KEYS))])]
 
@@ -297,7 +297,7 @@ def test_b4_a_write_to_a_cold_key_is_stored_and_logged_once_it_is_loaded() -> No
     owner.store.loaded()
     assert owner.answers() == [WriteReply(7, [1], [], [])]
     assert owner.store.records == dict(zip(RKEYS, LATER, strict=True))
-    logged = [row for chunk in owner.store.log for row in decode_chunk(chunk).rkeys]
+    logged = [row for chunk in owner.store.log for row in decode_chunk(chunk).row_keys]
     assert sorted(logged) == RKEYS
 
 
@@ -324,7 +324,7 @@ def test_b4_a_full_load_queue_is_refused_as_overload(monkeypatch: pytest.MonkeyP
     owner = Owner()
     owner.answers(owner.write())
     owner.store.cold.add(RKEYS[1])
-    monkeypatch.setattr(owner.store, "load", lambda _slot, _rkey, _then: False)
+    monkeypatch.setattr(owner.store, "load", lambda _slot, _row_key, _then: False)
     refused = [answer.refused for answer in owner.answers(owner.write(LATER), owner.read()) if answer.refused]
     assert refused == [[(1, messages.OVERLOADED)]] * 2
 
@@ -357,7 +357,7 @@ class RecordedCatchUp:
         monkeypatch.setattr(owner.replica._catch_up, "bring", self.bring)
 
     def bring(
-        self, _peer: bytes, _slot: int, _rkey: bytes, then: Callable[[bytes | None], None], peer_waits: bool = False
+        self, _peer: bytes, _slot: int, _row_key: bytes, then: Callable[[bytes | None], None], peer_waits: bool = False
     ) -> None:
         self.callbacks.append(then)
         self.peer_waits.append(peer_waits)
@@ -464,7 +464,7 @@ def test_s2_a_new_collection_is_logged_even_if_its_base_is_its_own_checksum() ->
         held = added(b"", b"m")
         other = DotSource(b"others", b"inc1").put(b"", b"concurrent", 7)  # so the frame needs more than replacements
         assert owner.answers(owner.write([encoded(held), other, LATER[2]], bases=[held[:8], b"", VALUES[2][:8]]))
-        logged = [rkey for chunk in owner.store.log for rkey in decode_chunk(chunk).rkeys]
+        logged = [row_key for chunk in owner.store.log for row_key in decode_chunk(chunk).row_keys]
         assert sorted(logged) == RKEYS and owner.store.records[RKEYS[0]] == held
 
 
@@ -486,11 +486,11 @@ def test_s2_news_from_an_excerpt_is_logged_as_a_state() -> None:
         assert set(versions.members(owner.store.records[RKEYS[0]], 0) or ()) == {b"n"}
         replayed = dict.fromkeys(RKEYS, b"")
         for columns in map(decode_chunk, owner.store.log):
-            for rkey, record in zip(columns.rkeys, columns.records, strict=True):
+            for row_key, record in zip(columns.row_keys, columns.records, strict=True):
                 if not is_excerpt(record):
-                    replayed[rkey] = versions.merge(replayed[rkey], record)
+                    replayed[row_key] = versions.merge(replayed[row_key], record)
         assert replayed == owner.store.records
         before = len(owner.store.log)
         owner.answers(owner.write([encoded(held), encoded(held), LATER[2]], bases=[b"", b"", VALUES[2][:8]]))
-        logged = [rkey for chunk in owner.store.log[before:] for rkey in decode_chunk(chunk).rkeys]
+        logged = [row_key for chunk in owner.store.log[before:] for row_key in decode_chunk(chunk).row_keys]
         assert logged == [RKEYS[2]], "a collection that has not changed is in the log already"

@@ -368,9 +368,9 @@ def test_a_damaged_question_is_refused() -> None:
     cluster = cluster_of()
     first, second, _ = cluster.nodes
     link = cluster.links[first.id, second.id]
-    for rkeys, digests in (([], b""), ([ROW], b"short"), ([ROW, ROW], b"12345678")):
-        first.peers.post(link, encode(messages.DropTombstones(3, first.topology.epoch, 1, rkeys, digests)))
-        first.peers.post(link, encode(messages.CheckTombstones(4, first.topology.epoch, rkeys, digests)))
+    for row_keys, digests in (([], b""), ([ROW], b"short"), ([ROW, ROW], b"12345678")):
+        first.peers.post(link, encode(messages.DropTombstones(3, first.topology.epoch, 1, row_keys, digests)))
+        first.peers.post(link, encode(messages.CheckTombstones(4, first.topology.epoch, row_keys, digests)))
     cluster.run()
     assert not second.clock.floor and key_of(ROW) == b"k"
 
@@ -478,15 +478,15 @@ def expired(cluster, count):
     tag = next(tag for tag in (b"%d" % i for i in range(99)) if first_of(cluster, tag) is node)
     node.write(tag, Write(b"v", expiry_ms=cluster.wall_ms + 1), ALL, heard, 0)
     cluster.run()
-    rkeys = [LIVE.row_key(b"{%b}%d" % (tag, i)) for i in range(count)]
+    row_keys = [LIVE.row_key(b"{%b}%d" % (tag, i)) for i in range(count)]
     for store, record in zip(cluster.stores, held(cluster, tag), strict=True):
-        store.records = dict.fromkeys(rkeys, record)
+        store.records = dict.fromkeys(row_keys, record)
 
-    left = rkeys.copy()
+    left = row_keys.copy()
 
     def due(question, then):
-        rows = [(rkey, node.store.records[rkey]) for rkey in left[: question.limit]]
-        page = [(rkey, record[:8]) for rkey, record in rows if question.accepts(record)]
+        rows = [(row_key, node.store.records[row_key]) for row_key in left[: question.limit]]
+        page = [(row_key, record[:8]) for row_key, record in rows if question.accepts(record)]
         del left[: len(page)]
         then(page, len(page), question.until_ms if page else NEVER)
 

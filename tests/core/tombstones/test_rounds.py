@@ -58,7 +58,7 @@ def test_a_round_checks_waits_checks_again_and_drops():
     frames = [each for each in cluster.sent if type(each.message) in KINDS and each.to is cluster.third]
     check, quiesce, again, drop = (each.message for each in frames)
     assert (check.floor, again.floor, drop.stamp) == (0, quiesce.stamp, quiesce.stamp)
-    assert check.members == drop.members == [] and check.rkeys == again.rkeys == drop.rkeys == [ROW]
+    assert check.members == drop.members == [] and check.row_keys == again.row_keys == drop.row_keys == [ROW]
     assert 0 <= frames[0].at_ms - began_ms - CONFIG.collect_after_ms - ROUND_WAIT_MS < 200
     collector = cluster.collector
     assert gone(cluster) and (collector.rounds, collector.failed, collector.collected) == (1, 0, 1)
@@ -142,10 +142,10 @@ def test_a_round_ends_when_an_owner_has_objected_to_all_records(check):
 def test_a_record_to_which_an_owner_objects_is_in_no_later_frame():
     cluster = Rounds(keys=3)
     cluster.taps[CheckReply] = lambda _to, reply: CheckReply(reply.id, [0, 2][: len(reply.positions)], 0)
-    first = cluster.until_sent(CheckTombstones).message.rkeys
+    first = cluster.until_sent(CheckTombstones).message.row_keys
     cluster.until_sent(Quiesce)
     cluster.taps.clear()
-    assert cluster.until_sent(DropTombstones).message.rkeys == [first[0], first[2]]
+    assert cluster.until_sent(DropTombstones).message.row_keys == [first[0], first[2]]
 
 
 @pytest.mark.parametrize("obstacle", ["overloaded", "failed", "backup", "suspended"])
@@ -185,7 +185,7 @@ def test_the_frames_of_a_phase_are_small_and_spread_and_only_two_drops_are_in_fl
     cluster.until(lambda: cluster.collector.running, 50)
     cluster.until(lambda: cluster.of_type(Quiesce), 5)
     checks = cluster.of_type(CheckTombstones, cluster.third)
-    assert len(checks) > 2 and {len(each.message.rkeys) for each in checks[:-1]} == {256}
+    assert len(checks) > 2 and {len(each.message.row_keys) for each in checks[:-1]} == {256}
     assert all(45 <= later.at_ms - earlier.at_ms <= 55 for earlier, later in pairwise(checks))
     cluster.until(lambda: len(cluster.of_type(DropTombstones, cluster.second)) == len(checks))
     assert len(cluster.of_type(DropTombstones, cluster.third)) == 2 and cluster.collector.waiting > 512
@@ -196,7 +196,7 @@ def test_frames_are_smaller_while_clients_are_served():
     while not cluster.of_type(Quiesce):
         cluster.second.get(b"other", ALL, Heard(), 0)
         cluster.wait(50)
-    assert len(cluster.of_type(CheckTombstones)[0].message.rkeys) == 32
+    assert len(cluster.of_type(CheckTombstones)[0].message.row_keys) == 32
 
 
 def test_a_member_is_no_longer_named_when_its_records_have_gone():

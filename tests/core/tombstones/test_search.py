@@ -219,4 +219,4 @@ def test_the_reclaimer_gets_the_values_as_they_were_when_they_became_due_in_smal
     judge.assert_called_once_with(ROW, record, searcher.due_ms)
     searcher.answer([ROW])
     (candidates,) = searcher.reclaimer.add.call_args.args
-    assert [each.rkey for each in candidates] == [ROW] and not searcher.search.found.records
+    assert [each.row_key for each in candidates] == [ROW] and not searcher.search.found.records

@@ -27,7 +27,7 @@ def undone(cluster, document, line):
         (medium := Medium()).write(rows.items())
         snapshots.append(MediumSnapshot(medium, node.id, document))
     new = Racing(1)
-    new.stores[0].records.update({rkey: record for _, rkey, record in records_in(Backup(snapshots))})
+    new.stores[0].records.update({row_key: record for _, row_key, record in records_in(Backup(snapshots))})
     return new.client()(line)
 
 
@@ -84,11 +84,11 @@ def test_a_late_write_stays_while_its_bucket_is_held():
     cluster = Racing(3)
     node, client = cluster.nodes[0], cluster.client()
     client("RW.AT all SET k late")
-    rkey = node.bucket.row_key(b"k")
+    row_key = node.bucket.row_key(b"k")
     node.store.held.add(node.bucket.prefix)
     client("FLUSHDB")
-    cluster.until(lambda: not rkey.startswith(node.bucket.prefix))
-    cluster.due.setdefault(node.id, []).append(partial(node.late_writes.keep, rkey, node.store.records[rkey]))
+    cluster.until(lambda: not row_key.startswith(node.bucket.prefix))
+    cluster.due.setdefault(node.id, []).append(partial(node.late_writes.keep, row_key, node.store.records[row_key]))
     deadline_ms = cluster.now_ms + 1500
     cluster.until(lambda: cluster.now_ms > deadline_ms)
     assert len(node.late_writes.keys) == 1

@@ -38,14 +38,14 @@ def test_one_voter_of_four_owners_stores_nothing_before_the_decision():
 def test_the_voter_gets_the_changes_with_the_decision_and_the_third_owner_does_not():
     scene = Wiretap()
     assert scene.play("drop a>b AcceptStep", f"a> {TRANSACTION}", "tick 50") == ["a< [1, 1]"]
-    rows = [len(decode_chunk(each.chunk).rkeys) for path in ("a>b", "a>c") for each in scene.sent(path, AcceptSteps)]
+    rows = [len(decode_chunk(each.chunk).row_keys) for path in ("a>b", "a>c") for each in scene.sent(path, AcceptSteps)]
     assert rows == [3, 1]
 
 
 def test_large_changes_do_not_travel_with_the_decision():
     scene = Wiretap(frame_bytes_max=500)
     assert scene.play(f"a> MULTI; APPEND x {'v' * 600}; GET y; EXEC") == ["a< [600, nil]"]
-    assert [len(decode_chunk(each.chunk).rkeys) for each in scene.sent("a>b", AcceptSteps)] == [1]
+    assert [len(decode_chunk(each.chunk).row_keys) for each in scene.sent("a>b", AcceptSteps)] == [1]
 
 
 @pytest.mark.parametrize(("fault", "may_lack"), [("heal", False), ("drop a>b AcceptStep", True)])

@@ -401,7 +401,7 @@ def prepared(*lines, scene=None, **terms):
 
 
 def rows_with_the_decision(scene):
-    return {len(decode_chunk(each.chunk).rkeys) for each in scene.asked(AcceptSteps)}
+    return {len(decode_chunk(each.chunk).row_keys) for each in scene.asked(AcceptSteps)}
 
 
 def test_a_holder_that_does_not_own_the_decision_does_not_decide():

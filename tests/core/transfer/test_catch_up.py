@@ -92,7 +92,7 @@ class Gap(Tapped):
 
     @property
     def reads(self):
-        return sum(len(each.message.rkeys) for each in self.of_type(Read))
+        return sum(len(each.message.row_keys) for each in self.of_type(Read))
 
     def change_next(self, kind, change, condition=lambda _message: True):
         """Has the first message of a kind changed that meets the condition."""
@@ -305,7 +305,7 @@ def test_four_keys_are_copied_at_once_and_a_reader_does_not_wait_for_them():
         gap.bring(row_key)
     gap.run()
     gap.wait(TIMEOUT_MS / 4 - 10, 10)
-    assert {each.message.rkey for each in gap.of_type(Fetch)} == {*row_keys[:4]}
+    assert {each.message.row_key for each in gap.of_type(Fetch)} == {*row_keys[:4]}
     assert not any(map(gap.node.catch_up.is_copying, row_keys))
     gap.wait(10, 10)
     assert all(map(gap.node.catch_up.is_copying, row_keys)) and not gap.node.catch_up.is_copying(ROW + b"other")

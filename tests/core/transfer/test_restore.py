@@ -232,7 +232,7 @@ def test_a_batch_with_a_malformed_row_is_refused_as_a_whole() -> None:
         DOTS.put(b"", b"from the future", 1 << 62),
         *(DOTS.write(b"", Write(value, content_type=role), 1) for role, value in versions_of_types),
     ]
-    rkeys = [b"", ROW + b"x", BucketIncarnation(0, 2).row_key(b"k"), BucketIncarnation(0xFFFF, 1).row_key(b"k")]
-    for row in [*((ROW, record) for record in records), *((rkey, NEW) for rkey in rkeys)]:
+    row_keys = [b"", ROW + b"x", BucketIncarnation(0, 2).row_key(b"k"), BucketIncarnation(0xFFFF, 1).row_key(b"k")]
+    for row in [*((ROW, record) for record in records), *((row_key, NEW) for row_key in row_keys)]:
         assert load(cluster, (ROW, OLD), row) is not None, row
         assert not cluster.stores[0].records

@@ -23,7 +23,11 @@ ACCOUNTS = "{k}a {k}b {k}c"
 
 
 def snapshot_of(node):
-    rows = {storage_key(slot_of_row(rkey), rkey): encoded(each) for rkey, each in node.store.records.items() if each}
+    rows = {
+        storage_key(slot_of_row(row_key), row_key): encoded(each)
+        for row_key, each in node.store.records.items()
+        if each
+    }
     (medium := Medium()).write(rows.items())
     return MediumSnapshot(medium, node.id, node.topology.document)
 
@@ -31,7 +35,7 @@ def snapshot_of(node):
 def restored(snapshots, line):
     """The reply of a cluster that has their records."""
     cluster = Racing(1)
-    cluster.stores[0].records.update({rkey: record for _, rkey, record in records_in(Backup(snapshots))})
+    cluster.stores[0].records.update({row_key: record for _, row_key, record in records_in(Backup(snapshots))})
     return cluster.client()(line)
 
 
@@ -92,9 +96,9 @@ def test_a_restore_finishes_a_step_of_which_an_owner_has_stored_a_part(first, ch
     scene.command("drop", "ab>c", "WriteReply")
     scene.command("drop", "c>*", "Write")
     scene.command("c>", f"MULTI; {change}; SET {{k}}b 1; EXEC")
-    rkey = scene.node("a").bucket.row_key(b"{k}a")
+    row_key = scene.node("a").bucket.row_key(b"{k}a")
     for node, records in before.items():  # as if it still waited for the disk, or for a missed change
-        node.store.records[rkey] = records.get(rkey, b"")
+        node.store.records[row_key] = records.get(row_key, b"")
     assert restored([*map(snapshot_of, scene.nodes)], f"MULTI; {read}; GET {{k}}b; EXEC") == [shown, "1"]
 
 
@@ -158,6 +162,6 @@ def test_a_restore_leaves_out_a_pending_step_that_names_a_staged_copy():
     }
     ((lane, step),) = [each for each in steps.items() if each[1].changes]
     chunk, large = decode_chunk(step.changes), as_indexed(node.store.records[node.bucket.row_key(b"{k}large")])
-    rows = zip(chunk.slots, chunk.rkeys, chunk.bases, [chunk.records[0], stub(large)], strict=True)
+    rows = zip(chunk.slots, chunk.row_keys, chunk.bases, [chunk.records[0], stub(large)], strict=True)
     node.store.records[lane] = encode_row(structs.replace(step, changes=encode_rows(list(rows))))
     assert restored([*map(snapshot_of, scene.nodes)], "MGET {k}a {k}b") == ["1", "0"]

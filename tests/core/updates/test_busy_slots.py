@@ -21,13 +21,13 @@ def test_a_del_with_key_events_waits_for_a_long_step():
     owner, holder = scene.node("a"), SimpleNamespace(peer=scene.ids["c"], id=0)
     assert owner.bucket.has_events
     owner._shared.long_steps.keep_busy(SLOT)
-    rkey = owner.bucket.row_key(b"k")
-    assert owner.reservations.reserve(holder, SLOT, rkey)
+    row_key = owner.bucket.row_key(b"k")
+    assert owner.reservations.reserve(holder, SLOT, row_key)
     assert scene.command("a>", "DEL k") == []
     for _ in range(6):
         assert scene.command("tick", TIMEOUT_MS // 2) == []
-        assert owner.reservations.renew(holder.peer, rkey)
-    owner.reservations.release(holder.peer, 0, rkey, b"")
+        assert owner.reservations.renew(holder.peer, row_key)
+    owner.reservations.release(holder.peer, 0, row_key, b"")
     assert scene.command("tick", 10) == ["a< 1"]
 
 

@@ -64,13 +64,16 @@ def played(turns: Sequence[Sequence[tuple[str, bytes, int]]], together: bool = T
             if not together:
                 cluster.run()
         cluster.run()
-    sent = sum(len(decode_chunk(chunk).rkeys) for chunk in cluster.stores[0].log)
+    sent = sum(len(decode_chunk(chunk).row_keys) for chunk in cluster.stores[0].log)
     return cluster, heard, sent
 
 
 def shown(cluster: Cluster, number: int) -> dict[bytes, object]:
     """The members, fields, scores or value of each key on one node."""
-    return {key_of(rkey): in_record(record, cluster.wall_ms) for rkey, record in cluster.stores[number].records.items()}
+    return {
+        key_of(row_key): in_record(record, cluster.wall_ms)
+        for row_key, record in cluster.stores[number].records.items()
+    }
 
 
 def in_record(record: bytes, now: int) -> object:

@@ -286,7 +286,7 @@ def test_steps_that_meet_an_unreadable_page_run_once_or_not_at_all(scene, monkey
     play(scene, f"a> SADD k {members(100 if where == 'write' else 1, 60)}")
     play(scene, *["drop a>c Write"] * (where == "merge"), "a> SADD k second", "heal")
     holder = scene.node("c")
-    holder.store.has_lost = lambda _slot, _rkey: is_repaired
+    holder.store.has_lost = lambda _slot, _row_key: is_repaired
     faults = [PageUnreadable("a page cannot be read", storage_key(SLOT, ROW), False)]
     module, name = (versions, "merge") if where == "merge" else (collection_sync, "ready_to_send")
     function, passes = getattr(module, name), [None] * (where == "merge")  # the merge of the read itself

@@ -27,7 +27,7 @@ class PagedStore:
         self.medium, self.dots, self.wall_ms = Medium(), DotSource(b"node01", b"inc1"), 1000
         self._path, self._disk, self._now_ms = None if engine == "model" else path, MemoryDisk(), 0.0
         bucket = BucketIncarnation(1, first_incarnation("btree" if engine == "btree" else "lsm"))
-        self.slot, self.rkey = slot_of(b"k"), bucket.row_key(b"k")
+        self.slot, self.row_key = slot_of(b"k"), bucket.row_key(b"k")
         self._open()
 
     def _open(self):
@@ -48,8 +48,8 @@ class PagedStore:
         self._open()
 
     def find(self):
-        while (record := self.store.find(self.slot, self.rkey)) is None:
-            self.store.load(self.slot, self.rkey, lambda: None)
+        while (record := self.store.find(self.slot, self.row_key)) is None:
+            self.store.load(self.slot, self.row_key, lambda: None)
             self.store.end_turn()
             self.worker.drain()
         return record
@@ -57,12 +57,12 @@ class PagedStore:
     def put(self, record):
         if (base := self.find()[:8]) != record[:8]:
             journal = Journal(self.store, TurnEnd())
-            journal.store(self.slot, self.rkey, base, record)
+            journal.store(self.slot, self.row_key, base, record)
             journal.commit()
 
     def staged(self, state):
         results = []
-        self.store.stage(self.slot, self.rkey, state.trees, results.append)
+        self.store.stage(self.slot, self.row_key, state.trees, results.append)
         while not results:
             self.work(1)
         return with_trees(state, results.pop())
@@ -93,7 +93,7 @@ class PagedStore:
         assert ended == [None]
 
     def row(self):
-        return self.engine.get_many([storage_key(self.slot, self.rkey)])[0]
+        return self.engine.get_many([storage_key(self.slot, self.row_key)])[0]
 
     def stored_pages(self):
         return sum(is_page(key) for key, _ in self.engine.scan(b"", SUMMARY_KEYS, 10**6))

@@ -161,8 +161,8 @@ def test_fields_that_expire(loaded):
 def test_the_store_finds_each_expiry_of_fields_on_the_disk():
     ask, found = expiring_fields(), []
     ask.restart()
-    ask.store.set_live_buckets(frozenset([ask.rkey[:6]]), frozenset(), [])
-    ask.store.watch_expiries(frozenset([ask.rkey[:2]]))
+    ask.store.set_live_buckets(frozenset([ask.row_key[:6]]), frozenset(), [])
+    ask.store.watch_expiries(frozenset([ask.row_key[:2]]))
     for wall_ms in range(1000, 7000, 1000):
         for _ in range(4):
             ask.store.find_expired(wall_ms, lambda expired, _: found.extend(expired))

@@ -27,7 +27,7 @@ def push(paged, count=1):
 
 
 def damage(paged, which=slice(None)):
-    for key in paged.medium.pages(storage_key(paged.slot, paged.rkey))[which]:
+    for key in paged.medium.pages(storage_key(paged.slot, paged.row_key))[which]:
         paged.medium.damage(key)
 
 
@@ -37,14 +37,14 @@ def meet_damage(record):
 
 
 def is_damaged(paged):
-    paged.store.load(paged.slot, paged.rkey, lambda: None)
+    paged.store.load(paged.slot, paged.row_key, lambda: None)
     paged.store.end_turn()
     paged.worker.drain()
-    return paged.store.find(paged.slot, paged.rkey) is None
+    return paged.store.find(paged.slot, paged.row_key) is None
 
 
 def scrub(paged):
-    paged.store.set_live_buckets({paged.rkey[:BUCKET_BYTES]}, (), ())
+    paged.store.set_live_buckets({paged.row_key[:BUCKET_BYTES]}, (), ())
     paged.store.scrub(10**12)
     paged.work(400)
     return set(paged.store.scrub(10**12))
@@ -54,21 +54,21 @@ def scrub(paged):
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_record_is_lost_and_replaced_in_any_phase_of_a_flush(paged, phase, crashes):
     push(paged)
-    paged.store.pin(paged.rkey)
+    paged.store.pin(paged.row_key)
     paged.begin_flush()
     paged.work(phase)
     push(paged)
     whole = as_bytes(paged.find())
-    page = paged.medium.pages(storage_key(paged.slot, paged.rkey))[100]
+    page = paged.medium.pages(storage_key(paged.slot, paged.row_key))[100]
     paged.medium.damage(page)
     meet_damage(paged.find())
-    assert paged.store.has_lost(paged.slot, paged.rkey) and is_damaged(paged)
+    assert paged.store.has_lost(paged.slot, paged.row_key) and is_damaged(paged)
     paged.work(20)
     if crashes:
         paged.crash()
     assert paged.row() == LOST and is_damaged(paged) and page not in paged.medium.records
-    paged.store.put(paged.slot, paged.rkey, None, indexed_if_large(whole))
-    paged.store.append([encode_rows([(paged.slot, paged.rkey, b"", whole)])])
+    paged.store.put(paged.slot, paged.row_key, None, indexed_if_large(whole))
+    paged.store.append([encode_rows([(paged.slot, paged.row_key, b"", whole)])])
     paged.flush()
     assert len(list(elements(paged.find(), 0))) == 402
     paged.crash()
@@ -80,7 +80,7 @@ def test_a_replay_loses_the_head_together_with_its_deltas(paged):
     push(paged)
     damage(paged)
     paged.crash()
-    assert paged.store.scrub(0) == [(paged.slot, paged.rkey)] and is_damaged(paged)
+    assert paged.store.scrub(0) == [(paged.slot, paged.row_key)] and is_damaged(paged)
     paged.flush()
     paged.crash()
     assert is_damaged(paged)
@@ -98,13 +98,13 @@ def test_a_disk_that_does_not_answer_loses_nothing(paged):
     record = paged.find()
     paged.engine.fail_reads = True
     meet_damage(record)
-    assert not paged.store.has_lost(paged.slot, paged.rkey)
+    assert not paged.store.has_lost(paged.slot, paged.row_key)
     paged.engine.fail_reads = False
     assert len(list(elements(paged.find(), 0))) == 400
 
 
 def test_a_page_of_an_earlier_state_loses_nothing(paged):
-    key, earlier = storage_key(paged.slot, paged.rkey), paged.find()
+    key, earlier = storage_key(paged.slot, paged.row_key), paged.find()
     before = set(paged.medium.pages(key))
     push(paged)
     paged.flush()
@@ -116,15 +116,15 @@ def test_a_page_of_an_earlier_state_loses_nothing(paged):
 
 def test_the_scrub_finds_a_damaged_page(paged):
     damage(paged, slice(100, 101))
-    assert scrub(paged) == {(paged.slot, paged.rkey)} and is_damaged(paged)
+    assert scrub(paged) == {(paged.slot, paged.row_key)} and is_damaged(paged)
 
 
 def test_the_scrub_frees_the_pages_of_a_head_that_was_replaced_unread(paged):
     whole = as_bytes(paged.find())
-    paged.medium.damage(storage_key(paged.slot, paged.rkey))
+    paged.medium.damage(storage_key(paged.slot, paged.row_key))
     paged.crash()
-    paged.store.put(paged.slot, paged.rkey, None, indexed_if_large(whole))
-    paged.store.append([encode_rows([(paged.slot, paged.rkey, b"", whole)])])
+    paged.store.put(paged.slot, paged.row_key, None, indexed_if_large(whole))
+    paged.store.append([encode_rows([(paged.slot, paged.row_key, b"", whole)])])
     paged.flush()
     paged.crash()
     assert paged.stored_pages() > paged.used_pages()
@@ -142,12 +142,12 @@ def test_an_idle_store_gives_back_the_space_of_pages(paged, change, monkeypatch)
 
 def test_a_damaged_page_goes_at_once_if_its_record_is_replaced_before_the_flush(paged):
     record = paged.find()
-    page = paged.medium.pages(storage_key(paged.slot, paged.rkey))[100]
+    page = paged.medium.pages(storage_key(paged.slot, paged.row_key))[100]
     paged.medium.damage(page)
     meet_damage(record)
-    assert paged.store.has_lost(paged.slot, paged.rkey)
+    assert paged.store.has_lost(paged.slot, paged.row_key)
     tombstone = paged.dots.write(b"", strings.DELETE_KEY, 1)
-    paged.store.put(paged.slot, paged.rkey, None, tombstone)
-    paged.store.append([encode_rows([(paged.slot, paged.rkey, b"", tombstone)])])
+    paged.store.put(paged.slot, paged.row_key, None, tombstone)
+    paged.store.append([encode_rows([(paged.slot, paged.row_key, b"", tombstone)])])
     paged.flush()
     assert paged.row() == tombstone and page not in paged.medium.records

@@ -50,7 +50,7 @@ def test_a_change_brings_neither_flushed_pages_nor_old_revisions_into_the_next_m
     for first in range(0, 4000, 40):
         set_fields(key, range(first, first + 40))
     assert key.find().revisions.size > 100_000
-    key.store.pin(key.rkey)
+    key.store.pin(key.row_key)
     key.begin_flush()
     key.work(rounds)
     assert key.store.is_flushing == (rounds == 1)
@@ -106,7 +106,7 @@ def test_the_engine_is_asked_once_in_a_turn_for_a_key_that_needs_the_disk(key, m
     asked = []
     monkeypatch.setattr(key.engine, "get_now", asked.append)
     for turn in (1, 2):
-        assert [key.store.find(key.slot, key.rkey) for _ in range(2)] == [None, None] and len(asked) == turn
+        assert [key.store.find(key.slot, key.row_key) for _ in range(2)] == [None, None] and len(asked) == turn
         key.store.end_turn()
     assert key.find()
 
@@ -126,9 +126,9 @@ def test_a_head_that_is_only_compared_is_not_decoded_until_it_is_hot(tmp_path):
     key.crash()
     with closing(key.engine):
         key.row()  # into the cache of blocks
-        assert key.store.find(key.slot, key.rkey, b"another!").rows.size == 50
+        assert key.store.find(key.slot, key.row_key, b"another!").rows.size == 50
         key.store.end_turn()
-        *compared, hot = [key.store.find(key.slot, key.rkey, checksum + b"names") for _ in range(COMPARED_HEADS)]
+        *compared, hot = [key.store.find(key.slot, key.row_key, checksum + b"names") for _ in range(COMPARED_HEADS)]
         assert set(compared) == {checksum} and hot.rows.size == 50
 
 

@@ -229,6 +229,6 @@ def context_key(number: int, key: bytes) -> bytes:
     return number.to_bytes(BUCKET_NUMBER_BYTES, "big") + key if number else key
 
 
-def code_of(rkey: bytes) -> int:
+def code_of(row_key: bytes) -> int:
     """The `code` of a row key's bucket."""
-    return int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big") << CODE_SHIFT
+    return int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big") << CODE_SHIFT

@@ -64,10 +64,10 @@ def is_grouped(number: int) -> bool:
     return OWN_NUMBERS + GROUPED <= number < HINTS.number
 
 
-def group_row(rkey: bytes) -> bytes:
+def group_row(row_key: bytes) -> bytes:
     """The row key under which a key is reserved: that of its hash tag, or that of the empty key in a grouped bucket (R12)."""
-    name = b"" if is_grouped(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")) else tag_of(key_of(rkey))
-    return rkey[:BUCKET_BYTES] + len(name).to_bytes(2, "big") + name
+    name = b"" if is_grouped(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) else tag_of(key_of(row_key))
+    return row_key[:BUCKET_BYTES] + len(name).to_bytes(2, "big") + name
 
 
 def slots_of_bucket(number: int) -> range:
@@ -85,18 +85,18 @@ def slot_in(number: int, key: bytes) -> int:
     return slots.start + slot_of(key) % len(slots)
 
 
-def slots_of_rows(rkeys: list[bytes]) -> list[int]:
+def slots_of_rows(row_keys: list[bytes]) -> list[int]:
     """Returns the slots of row keys of one bucket that end with their keys, as all do but hints. HOT"""
-    if rkeys[0][0] >= _OWN_BUCKETS:
-        return list(map(slot_of_row, rkeys))
-    return [slot_of(key) if HASHTAG in (key := rkey[KEY_AT:]) else crc_hqx(key, 0) & 16383 for rkey in rkeys]
+    if row_keys[0][0] >= _OWN_BUCKETS:
+        return list(map(slot_of_row, row_keys))
+    return [slot_of(key) if HASHTAG in (key := row_key[KEY_AT:]) else crc_hqx(key, 0) & 16383 for row_key in row_keys]
 
 
-def slot_of_row(rkey: bytes) -> int:
+def slot_of_row(row_key: bytes) -> int:
     """The slot of a row key."""
-    if rkey[0] >= _OWN_BUCKETS:
-        return slot_in(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"), key_of(rkey))
-    return slot_of(key_of(rkey))
+    if row_key[0] >= _OWN_BUCKETS:
+        return slot_in(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"), key_of(row_key))
+    return slot_of(key_of(row_key))
 
 
 def slot_point(slot: int, slots: int = SLOTS) -> int:

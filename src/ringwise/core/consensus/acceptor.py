@@ -109,7 +109,7 @@ class StepAcceptor(VoteTable):
             self.when_loaded(partial(self.receive_several, link, message))
             return
         chunk, epoch = decode_chunk(message.chunk), message.epoch
-        rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
+        rows = zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True)
         steps = list(zip(message.names, message.ballots, islice(rows, len(message.names)), strict=True))
         vote = self._vote_on_all(link.peer, message, chunk)
         if not vote.refused:
@@ -137,11 +137,11 @@ class StepAcceptor(VoteTable):
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
         """R11: adds the SETs that the changes may hide. The holder has to know of them before any owner stores a change."""
-        rows, passed = zip(chunk.slots, chunk.rkeys, chunk.bases, strict=True), []
+        rows, passed = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True), []
         room = self._config.frame_bytes_max
-        for slot, rkey, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.rkeys)):
-            if room > 0 and (self._store.find(slot, rkey) or b"")[records.CHECKSUM] != base[records.CHECKSUM]:
-                passed.append((rkey, record := records.encoded(self.reservations.overlapping_set(rkey))))
+        for slot, row_key, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.row_keys)):
+            if room > 0 and (self._store.find(slot, row_key) or b"")[records.CHECKSUM] != base[records.CHECKSUM]:
+                passed.append((row_key, record := records.encoded(self.reservations.overlapping_set(row_key))))
                 room -= len(record)
         return structs.replace(vote, passed=tuple(passed))
 
@@ -152,16 +152,18 @@ class StepAcceptor(VoteTable):
         latest = self._topology.moved_last(chunk.slots, message.epoch)
         if refusal := self.refusal(holder, message.epoch, message.names[0], latest):
             return StepVote(message.id, refusal)
-        for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=False):
+        for name, ballot, slot, row_key in zip(
+            message.names, message.ballots, chunk.slots, chunk.row_keys, strict=False
+        ):
             if ballot < (promised := group.promised if (group := self.votes_on(name)) else self._floor):
                 return StepVote(message.id, messages.OUTBID, promised)
-            if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [rkey]):
+            if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [row_key]):
                 return StepVote(message.id, messages.OUTBID, promised)
         return StepVote(message.id)
 
-    def _would_hide(self, slot: int, rkeys: Iterable[bytes]) -> bool:
+    def _would_hide(self, slot: int, row_keys: Iterable[bytes]) -> bool:
         """V10: whether the mark may replace a plain SET that the holder has not compared. It may still reach a majority."""
-        return any((record := self._store.find(slot, rkey)) is None or is_set_aside(record) for rkey in rkeys)
+        return any((record := self._store.find(slot, row_key)) is None or is_set_aside(record) for row_key in row_keys)
 
     def _want(self, link: Link, name: bytes) -> None:
         self._peers.post(link, encode(Wanted(name)))
@@ -181,7 +183,7 @@ class StepAcceptor(VoteTable):
             if is_near and (other := self.groups.get(name + LOCAL_LANE if group.lane == name else name)):
                 promised, crossing = max(promised, other.near), self._crossing(other)
             # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
-            if name in message.rkeys and self.reservations.is_held_by_other(holder, name):
+            if name in message.row_keys and self.reservations.is_held_by_other(holder, name):
                 return StepVote(message.id, messages.OUTBID, promised)
         elif message.is_synced and group.asked != ballot and self._would_hide(message.slot, marked_in(message.changes)):
             return StepVote(message.id, messages.OUTBID, promised)
@@ -193,17 +195,17 @@ class StepAcceptor(VoteTable):
             group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3
         self._open_step(group, ballot, is_near)
         if message.is_synced:
-            self._guard(group, message.rkeys if isinstance(message, PrepareStep) else marked_in(message.changes))
+            self._guard(group, message.row_keys if isinstance(message, PrepareStep) else marked_in(message.changes))
         if isinstance(message, AcceptStep):
             if self._store.failed or self._store.is_full:
                 return StepVote(message.id, messages.NOT_WRITING)
             group.must_tell |= message.must_tell
             self.accept(group, ballot, message.epoch, message.changes)
             return StepVote(message.id)
-        if message.rkeys and group.used is not None and message.rkeys not in group.used:
-            group.used += (message.rkeys,)
+        if message.row_keys and group.used is not None and message.row_keys not in group.used:
+            group.used += (message.row_keys,)
         if self.phantoms.watches:
-            self.phantoms.note(message.rkeys)
+            self.phantoms.note(message.row_keys)
         if not message.only_reads:
             if not (group.is_row_open or holder == self._peers.me):
                 self._log(group)
@@ -228,7 +230,7 @@ class StepAcceptor(VoteTable):
         """HOT"""
         if not message.checksums:
             return []
-        found = map(self._store.find, [message.slot] * len(message.rkeys), message.rkeys)
+        found = map(self._store.find, [message.slot] * len(message.row_keys), message.row_keys)
         own = [record and record[records.CHECKSUM] for record in found]
         if own == message.checksums:
             return []

@@ -31,17 +31,17 @@ def placement_in(encoded: bytes) -> Placement | None:
 
 class Intent(NamedTuple):
     slot: int
-    rkey: bytes  # of the decision
+    row_key: bytes  # of the decision
     is_synced: bool  # the changes are linearizable, so the decision has to survive a power cut, too
     placement: Placement | None = None
 
     def as_row(self) -> Row:
         placement = self.placement.encode() if self.placement else b""
-        return self.slot, self.rkey, (_SYNCED if self.is_synced else _UNSYNCED) + placement, b""
+        return self.slot, self.row_key, (_SYNCED if self.is_synced else _UNSYNCED) + placement, b""
 
 
 def intent_in(changes: bytes) -> Intent | None:
     chunk = decode_chunk(changes)
     if not chunk.records or chunk.records[0]:
         return None
-    return Intent(chunk.slots[0], chunk.rkeys[0], chunk.bases[0][:1] == _SYNCED, placement_in(chunk.bases[0][1:]))
+    return Intent(chunk.slots[0], chunk.row_keys[0], chunk.bases[0][:1] == _SYNCED, placement_in(chunk.bases[0][1:]))

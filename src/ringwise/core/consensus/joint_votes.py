@@ -47,8 +47,8 @@ class JointVote(Struct, eq=False):
     def is_accepted(self) -> bool:
         return self.accepted_ms < inf
 
-    def rkeys(self) -> list[bytes]:
-        return [rkey for each in self.groups.values() for rkey in each.rkeys]
+    def row_keys(self) -> list[bytes]:
+        return [row_key for each in self.groups.values() for row_key in each.row_keys]
 
 
 class JointVotes(NodeProtocol):
@@ -76,8 +76,8 @@ class JointVotes(NodeProtocol):
         self.open.update(dict.fromkeys(named, vote))
         if proposal.is_synced:
             self._shared.synced_log.note()
-            for rkey in vote.rkeys():
-                self._shared.guarded.add(rkey)
+            for row_key in vote.row_keys():
+                self._shared.guarded.add(row_key)
         return vote
 
     def log(self, vote: JointVote) -> None:
@@ -98,7 +98,7 @@ class JointVotes(NodeProtocol):
         for name in vote.groups:
             del self.open[name]
         if vote.proposal.is_synced:
-            self._shared.guarded.remove(vote.rkeys())
+            self._shared.guarded.remove(vote.row_keys())
 
     def keep_settled(self, vote: JointVote, names: Iterable[bytes]) -> None:
         """HOT"""

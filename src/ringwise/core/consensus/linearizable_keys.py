@@ -68,19 +68,19 @@ class LinearizableKeys(NodeProtocol):
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, is_stored: bool = False
     ) -> None:
         """Later SETs and GETs of this node do not pass it. `is_stored`: some nodes have the write, even if this is refused."""
-        rkey = bucket.row_key(key)
-        written = self.writing[rkey] = _Written(sink, self._now, self, rkey, is_stored)
-        self._shared.guarded.add(rkey)
+        row_key = bucket.row_key(key)
+        written = self.writing[row_key] = _Written(sink, self._now, self, row_key, is_stored)
+        self._shared.guarded.add(row_key)
         self.run(key, step, level if level.linearizable else SYNCED, written, index, bucket)
 
     def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket) -> None:
         """For background work, which waits for no operation of a client."""
         self.run(key, step, SYNCED, sink, index, bucket)
 
-    def end_write(self, rkey: bytes, written: _Written) -> None:
-        self._shared.guarded.remove([rkey])
-        if self.writing.get(rkey) is written:
-            del self.writing[rkey]
+    def end_write(self, row_key: bytes, written: _Written) -> None:
+        self._shared.guarded.remove([row_key])
+        if self.writing.get(row_key) is written:
+            del self.writing[row_key]
 
     def read(
         self,
@@ -112,10 +112,10 @@ class LinearizableKeys(NodeProtocol):
         """V10: whether the key is ordinary, and may have writes that only one data centre knows."""
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
-    def settle(self, rkey: bytes, sink: Sink = NULL_SINK) -> None:
+    def settle(self, row_key: bytes, sink: Sink = NULL_SINK) -> None:
         """Converts a stored record of 0.4.0, so that its owners become equal. Repair cannot do that (V10)."""
-        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))) is not None:
-            self.run(key_of(rkey), Step(MARK), LINEARIZABLE, sink, 0, bucket)
+        if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))) is not None:
+            self.run(key_of(row_key), Step(MARK), LINEARIZABLE, sink, 0, bucket)
 
 
 @dataclass(eq=False, slots=True)
@@ -123,7 +123,7 @@ class _Written(Shown):
     """The sink of a write."""
 
     _keys: LinearizableKeys
-    _rkey: bytes
+    _row_key: bytes
     _is_stored: bool
     reads: list[Work] = field(default_factory=list)  # that wait for it
 
@@ -136,7 +136,7 @@ class _Written(Shown):
         self._sink.failed(index, as_unknown(error) if self._is_stored else error)
 
     def _end(self) -> None:
-        self._keys.end_write(self._rkey, self)
+        self._keys.end_write(self._row_key, self)
         for read in self.reads:
             read()
 

@@ -28,9 +28,9 @@ class PatternWatch:
     keys: set[bytes] = field(default_factory=set)
     exclusive_until_ms: float = -inf  # other steps wait until then, so that its own step catches up with them
 
-    def note(self, rkeys: Iterable[bytes]) -> None:
-        for rkey in rkeys if len(self.keys) <= NOTED_MAX else ():
-            if rkey.startswith(self.prefix) and self.matches(key := key_of(rkey)) and not is_internal_key(key):
+    def note(self, row_keys: Iterable[bytes]) -> None:
+        for row_key in row_keys if len(self.keys) <= NOTED_MAX else ():
+            if row_key.startswith(self.prefix) and self.matches(key := key_of(row_key)) and not is_internal_key(key):
                 self.keys.add(key)
 
 
@@ -44,9 +44,9 @@ class Phantoms:
         """`in_use`: the row keys of the open steps."""
         self.watches.setdefault((decision, pattern), PatternWatch(prefix, matcher(pattern), now_ms)).note(in_use)
 
-    def note(self, rkeys: list[bytes]) -> None:
+    def note(self, row_keys: list[bytes]) -> None:
         for watch in self.watches.values():
-            watch.note(rkeys)
+            watch.note(row_keys)
 
     def keeps_back(self, name: bytes, now_ms: float) -> bool:
         """Whether an agreed step on this group has to wait. Only progress depends on that."""

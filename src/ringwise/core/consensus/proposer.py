@@ -247,14 +247,14 @@ class Proposer:
         if lease.has_no_grants and not only_checks:
             raise LeaseLost
         agreement = self._agreement or self._new_agreement()
-        rkeys, checksums = [each.row_key for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
+        row_keys, checksums = [each.row_key for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
         asked = lease.prepare
         if only_checks:
-            promise = agreement.check(rkeys, checksums)
-        elif asked and rkeys == [asked.row_key] and self._keys.is_promised(lease, asked, compared[0].record):
-            promise = agreement.prepare(rkeys, checksums, False, promised_by=asked.peer)
+            promise = agreement.check(row_keys, checksums)
+        elif asked and row_keys == [asked.row_key] and self._keys.is_promised(lease, asked, compared[0].record):
+            promise = agreement.prepare(row_keys, checksums, False, promised_by=asked.peer)
         else:
-            promise = agreement.prepare(rkeys, checksums, not writes)
+            promise = agreement.prepare(row_keys, checksums, not writes)
         reads.note_compared(compared, promise.unread)
         if promise.pending and promise.pending != self._found:
             self._found = promise.pending

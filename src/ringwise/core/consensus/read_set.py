@@ -156,18 +156,18 @@ class ReadSet(Drafts):
 
     def _load(self, held: UsedKey) -> None:
         """B4: the first cold key brings all that the steps name, because to wait for them one by one would be slow."""
-        rkeys, slot, queue = [held.row_key], held.slot, self._queue
+        row_keys, slot, queue = [held.row_key], held.slot, self._queue
         if not self._has_loaded:
             self._has_loaded = True
             named = (key for each in queue.running for key in (each.key, *each.step.named_keys()))
-            rkeys += (
+            row_keys += (
                 self.bucket.row_key(key)
                 for key in islice(named, PACED_AT_ONCE)
                 if self.bucket.group_of(key) == queue.key
             )
         cold = [
             row_key
-            for row_key in dict.fromkeys(rkeys)
+            for row_key in dict.fromkeys(row_keys)
             if row_key == held.row_key or self._shared.store.find(slot, row_key) is None
         ]
         outcomes = wait_for_each(

@@ -58,9 +58,9 @@ class VoteLoader(NodeProtocol):
     def _read(self, lanes: list[bytes], upto: int, is_fetched: bool = False) -> None:
         """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
         while lanes:
-            row = self._store.find(self._slot, rkey := row_key_of(lanes[-1]))
+            row = self._store.find(self._slot, row_key := row_key_of(lanes[-1]))
             if row is None and not is_fetched:
-                if not self._store.load(self._slot, rkey, partial(self._read, lanes, upto, True)):
+                if not self._store.load(self._slot, row_key, partial(self._read, lanes, upto, True)):
                     self._has_begun = False
                 return
             lane, is_fetched = lanes.pop(), False

@@ -37,7 +37,7 @@ from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.local.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
-from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, rkeys_in
+from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, row_keys_in
 from ringwise.core.peers.messages import (
     BulkGroup,
 )
@@ -70,7 +70,7 @@ class GroupVotes(Struct, eq=False, gc=False):
     must_tell: bool = False  # all other owners, before it is forgotten
     is_known: bool = False  # all other owners have acknowledged that `settled` is
     row: bytes = b""  # the checksum of its row, if it has one
-    rkey: bytes = b""  # of that row
+    row_key: bytes = b""  # of that row
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
     is_row_open: bool = False
     may_change: bool = False  # the holder of an open step may propose changes
@@ -99,7 +99,7 @@ def other_scope(scope: int) -> int:
 def marked_in(changes: bytes) -> Iterable[bytes]:
     """The row keys of those with the mark of a linearizable key."""
     chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
-    return compress(chunk.rkeys, map(is_linearizable, chunk.records))
+    return compress(chunk.row_keys, map(is_linearizable, chunk.records))
 
 
 class _AllNames:
@@ -176,9 +176,9 @@ class VoteTable(NodeProtocol):
         groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]
         if not self.is_loaded or any(each.used is None for each in groups):
             return None
-        pending = [rkeys_in(each.changes) for each in self.pending.values()]
-        pending += map(JointVote.rkeys, self.joint.by_ballot.values())
-        return [*chain(*pending, *(rkeys for each in groups for rkeys in each.used or ()))]
+        pending = [row_keys_in(each.changes) for each in self.pending.values()]
+        pending += map(JointVote.row_keys, self.joint.by_ballot.values())
+        return [*chain(*pending, *(row_keys for each in groups for row_keys in each.used or ()))]
 
     def settled(self, name: bytes, scope: int) -> bytes:
         if self._joint_votes and scope != LOCAL and (vote := self.joint.settled.get(name)):
@@ -205,16 +205,16 @@ class VoteTable(NodeProtocol):
             self._open.add(group.name)
         self._promise(group, ballot)
 
-    def _guard(self, group: GroupVotes, rkeys: Iterable[bytes]) -> None:
+    def _guard(self, group: GroupVotes, row_keys: Iterable[bytes]) -> None:
         """HOT"""
         if not group.is_synced:
             group.is_synced = True
             self._shared.synced_log.note()
         guarded = group.guarded = group.guarded or set()
-        for rkey in rkeys if group.asked > group.settled else ():
-            if rkey not in guarded:
-                guarded.add(rkey)
-                self._shared.guarded.add(rkey)
+        for row_key in row_keys if group.asked > group.settled else ():
+            if row_key not in guarded:
+                guarded.add(row_key)
+                self._shared.guarded.add(row_key)
 
     def accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
         if group.is_synced:
@@ -229,7 +229,7 @@ class VoteTable(NodeProtocol):
             if has_several_rows(changes):
                 self._pending_groups[group.lane] = changes
             if self.phantoms.watches:
-                self.phantoms.note(rkeys_in(changes))
+                self.phantoms.note(row_keys_in(changes))
         assert group.settled <= group.accepted <= group.promised, "it accepts only what it has promised"
         assert bool(group.changes) is (group.accepted > group.settled), "changes are pending until they are settled"
         self._log(group)
@@ -275,11 +275,11 @@ class VoteTable(NodeProtocol):
             return ballot > self._floor
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
-    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool:
-        """It counts only `after_log`. `rkey`: of the key that the steps will use. HOT"""
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool:
+        """It counts only `after_log`. `row_key`: of the key that the steps will use. HOT"""
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
-        self.log_open(self.promise(name, slot, ballot, [rkey], is_synced))
+        self.log_open(self.promise(name, slot, ballot, [row_key], is_synced))
         return True
 
     def log_open(self, group: GroupVotes) -> None:
@@ -306,7 +306,7 @@ class VoteTable(NodeProtocol):
         name: bytes,
         slot: int,
         ballot: bytes,
-        rkeys: list[bytes],
+        row_keys: list[bytes],
         is_synced: bool,
         scope: int = EVERYWHERE,
         is_near: bool = True,
@@ -316,10 +316,10 @@ class VoteTable(NodeProtocol):
         if len(self._topology.owners[slot]) > 3:  # The reason is in `StepAcceptor.vote`.
             group.must_tell = True
         if is_synced:
-            self._guard(group, rkeys)
-        group.used, group.may_change = (rkeys,), True
+            self._guard(group, row_keys)
+        group.used, group.may_change = (row_keys,), True
         if self.phantoms.watches:
-            self.phantoms.note(rkeys)
+            self.phantoms.note(row_keys)
         return group
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
@@ -332,15 +332,15 @@ class VoteTable(NodeProtocol):
         self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
     ) -> None:
         """The caller has seen that no greater ballot is promised. HOT"""
-        slot, rkey, base, record = row
+        slot, row_key, base, record = row
         if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
             self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
             if is_synced:
-                self._guard(group, (rkey,))
+                self._guard(group, (row_key,))
         if receipt is None:
-            changes = encode_chunk((slot,), (rkey,), (base,), (record,))
+            changes = encode_chunk((slot,), (row_key,), (base,), (record,))
         else:
-            changes = encode_chunk((slot, slot), (rkey, receipt[1]), (base, receipt[2]), (record, receipt[3]))
+            changes = encode_chunk((slot, slot), (row_key, receipt[1]), (base, receipt[2]), (record, receipt[3]))
         self.accept(group, ballot, epoch, changes)
 
     # -- the same votes on the groups of a transaction (joint_votes.py)
@@ -359,7 +359,7 @@ class VoteTable(NodeProtocol):
         if ballot > self._ceiling.accepted:
             self._raise_ceiling(ballot)
         if self.phantoms.watches:
-            self.phantoms.note(vote.rkeys())
+            self.phantoms.note(vote.row_keys())
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
@@ -372,7 +372,7 @@ class VoteTable(NodeProtocol):
             return
         self.joint.log(vote)
         if self.phantoms.watches:
-            self.phantoms.note(vote.rkeys())
+            self.phantoms.note(vote.row_keys())
 
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
         """`may_lack` says that this node may not have stored the changes yet (R21). HOT"""
@@ -401,7 +401,9 @@ class VoteTable(NodeProtocol):
         proposal, ballot = vote.proposal, vote.proposal.ballot
         self.joint.close(vote)
         for name, each in vote.groups.items():
-            group = self.promise(name, each.slot, ballot, each.rkeys, proposal.is_synced, proposal.scope, vote.is_near)
+            group = self.promise(
+                name, each.slot, ballot, each.row_keys, proposal.is_synced, proposal.scope, vote.is_near
+            )
             group.promised, group.used_ms = ballot, vote.used_ms  # The floor may have risen meanwhile.
             group.must_tell |= vote.must_tell
             if vote.is_accepted:
@@ -467,7 +469,7 @@ class VoteTable(NodeProtocol):
         self._end_step(group)
         self._floor = max(self._floor, group.promised)
         if group.row:
-            self._journal.store_vote(self._slot, group.rkey, group.row, b"")
+            self._journal.store_vote(self._slot, group.row_key, group.row, b"")
 
     # -- rows
 
@@ -477,8 +479,8 @@ class VoteTable(NodeProtocol):
             row = encode_row(
                 StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
             )
-            rkey = group.rkey = group.rkey or row_key_of(lane)
-            self._journal.store_vote(self._slot, rkey, group.row, row)
+            row_key = group.row_key = group.row_key or row_key_of(lane)
+            self._journal.store_vote(self._slot, row_key, group.row, row)
             group.row, group.is_row_old = row[records.CHECKSUM], False
             group.is_row_open = group.may_change = is_open
             if not lane or (group.is_synced and is_open):
@@ -525,7 +527,7 @@ class VoteTable(NodeProtocol):
         group = self._group(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
         group.asked, group.row, group.is_row_open = stored.ballot, checksum, stored.is_open
-        group.must_tell, group.may_change, group.rkey = True, stored.is_open, row_key_of(lane)
+        group.must_tell, group.may_change, group.row_key = True, stored.is_open, row_key_of(lane)
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -74,36 +74,36 @@ def first_incarnation(engine: str) -> int:
     return ENGINES.index(engine) << ENGINE_SHIFT | 1
 
 
-def is_btree_row(rkey: bytes) -> bool:
+def is_btree_row(row_key: bytes) -> bool:
     """Whether a row key, or its prefix, is of a bucket with the engine `btree`."""
-    return rkey[BUCKET_NUMBER_BYTES] >> 6 == 1
+    return row_key[BUCKET_NUMBER_BYTES] >> 6 == 1
 
 
-def is_memory_row(rkey: bytes) -> bool:
+def is_memory_row(row_key: bytes) -> bool:
     """The same for the engine `memory`."""
-    return rkey[BUCKET_NUMBER_BYTES] >> 6 == 2
+    return row_key[BUCKET_NUMBER_BYTES] >> 6 == 2
 
 
-def may_have_pages(rkey: bytes) -> bool:
+def may_have_pages(row_key: bytes) -> bool:
     """Hints, and the snapshots of `memory` buckets, have whole records (S10)."""
-    return not (is_memory_row(rkey) or rkey.startswith(HINTS.prefix))
+    return not (is_memory_row(row_key) or row_key.startswith(HINTS.prefix))
 
 
 WHOLE_SLOT = b"\xff"  # as the `row` of a hint: it stands for all keys of a `memory` bucket in the slot of its key (S7)
 
 
-def is_whole_slot(rkey: bytes) -> bool:
-    return len(rkey) > KEY_AT + len(key_of(rkey))
+def is_whole_slot(row_key: bytes) -> bool:
+    return len(row_key) > KEY_AT + len(key_of(row_key))
 
 
-def key_of(rkey: bytes) -> bytes:
+def key_of(row_key: bytes) -> bytes:
     """The client's key in a row key."""
-    return rkey[KEY_AT : KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big")]
+    return row_key[KEY_AT : KEY_AT + int.from_bytes(row_key[BUCKET_BYTES:KEY_AT], "big")]
 
 
-def extra_room_of(rkey: bytes) -> int:
+def extra_room_of(row_key: bytes) -> int:
     """For how many further keys a long one counts, in a queue that is limited by their number."""
-    return max(0, len(rkey) - KEY_AT - 1) // USUAL_KEY_BYTES
+    return max(0, len(row_key) - KEY_AT - 1) // USUAL_KEY_BYTES
 
 
 def hash48(key: bytes) -> bytes:
@@ -153,10 +153,10 @@ def first_storage_key(bucket: bytes, position: int) -> bytes:
     return (position >> POSITION_BITS).to_bytes(2, "big") + bucket + hashed.to_bytes(HASH_BYTES, "big")
 
 
-def storage_key(slot: int, rkey: bytes) -> bytes:
+def storage_key(slot: int, row_key: bytes) -> bytes:
     """HOT: `key_of` and `hash48` are written out."""
-    hashed = xxh3_64_digest(rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])])
-    return _pack_head(slot, rkey, hashed) + rkey[BUCKET_BYTES:]
+    hashed = xxh3_64_digest(row_key[KEY_AT : KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1])])
+    return _pack_head(slot, row_key, hashed) + row_key[BUCKET_BYTES:]
 
 
 def pages_of(stored: bytes) -> bytes:
@@ -175,9 +175,11 @@ def behind_pages(stored: bytes) -> bytes:
 
 def split_storage_key(stored: bytes) -> tuple[int, bytes]:
     """(slot, row key) of a storage key; raises RecordDamaged if its parts do not fit together (S4)."""
-    rkey = stored[2:_HASH_AT] + stored[_REST_AT:]
-    if len(rkey) < KEY_AT or len(rkey) < (end := KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])):
+    row_key = stored[2:_HASH_AT] + stored[_REST_AT:]
+    if len(row_key) < KEY_AT or len(row_key) < (
+        end := KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1])
+    ):
         raise RecordDamaged("a storage key is cut short")
-    if xxh3_64_digest(rkey[KEY_AT:end])[:HASH_BYTES] != stored[_HASH_AT:_REST_AT]:
+    if xxh3_64_digest(row_key[KEY_AT:end])[:HASH_BYTES] != stored[_HASH_AT:_REST_AT]:
         raise RecordDamaged("a storage key does not match its hash")
-    return stored[0] << 8 | stored[1], rkey
+    return stored[0] << 8 | stored[1], row_key

@@ -36,7 +36,7 @@ READS_MAX = 128  # under way; so many take a millisecond or two to begin
 
 
 class Expiry(NamedTuple):
-    rkey: bytes
+    row_key: bytes
     ends_ms: int
     what: Expired = Expired.KEY
 
@@ -44,10 +44,12 @@ class Expiry(NamedTuple):
 Publish: TypeAlias = Callable[[Bucket, Expiry, bool], None]  # the flag says whether it was kept for a while
 
 
-def bucket_of(shared: SharedState, rkey: bytes) -> Bucket | None:
+def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
     """None if it was flushed or dropped since."""
     buckets = shared.buckets
-    return buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])) if rkey[:BUCKET_BYTES] in buckets.live else None
+    return (
+        buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES])) if row_key[:BUCKET_BYTES] in buckets.live else None
+    )
 
 
 class ExpiryEvents(NodeProtocol):
@@ -98,35 +100,37 @@ class ExpiryEvents(NodeProtocol):
     # -- finding
 
     def note_all(self, expired: list[tuple[int, bytes, Expired]], done_ms: int) -> None:
-        for ends_ms, rkey, what in sorted(expired, key=itemgetter(0, 1)):
-            self.note(Expiry(rkey, ends_ms, what))
+        for ends_ms, row_key, what in sorted(expired, key=itemgetter(0, 1)):
+            self.note(Expiry(row_key, ends_ms, what))
         self.known.forget(done_ms, self._now.wall_ms)
 
     def note(self, expiry: Expiry) -> None:
         """This node's copy of the key has expired."""
-        me, owners = self._peers.me, self._topology.serving[slot_of_row(expiry.rkey)]
-        if not (bucket := bucket_of(self._shared, expiry.rkey)) or not self._is_news(expiry) or me not in owners:
+        me, owners = self._peers.me, self._topology.serving[slot_of_row(expiry.row_key)]
+        if not (bucket := bucket_of(self._shared, expiry.row_key)) or not self._is_news(expiry) or me not in owners:
             return
         first = next(filter(self._peers.is_up, owners))
         if first == me and not self._has_doubt(bucket, expiry):
             self._publish(bucket, expiry, False)
         else:
-            may_never_have_it = is_memory_row(expiry.rkey) and not bucket.rules.log and first in self.away_ms
+            may_never_have_it = is_memory_row(expiry.row_key) and not bucket.rules.log and first in self.away_ms
             self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
             self._timer.after(OWN_DELAY_MS)
 
     def _is_news(self, expiry: Expiry) -> bool:
-        bucket = bucket_of(self._shared, expiry.rkey)
+        bucket = bucket_of(self._shared, expiry.row_key)
         is_heard = bucket is not None and bucket.has_events and expiry.ends_ms >= bucket.events_since_ms
-        return is_heard and self.known.add(expiry.rkey, expiry.ends_ms, expiry.what is not Expired.KEY)
+        return is_heard and self.known.add(expiry.row_key, expiry.ends_ms, expiry.what is not Expired.KEY)
 
     def _has_doubt(self, bucket: Bucket, expiry: Expiry) -> bool:
-        return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.rkey))
+        return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.row_key))
 
     def note_before_change(self, expiry: Expiry) -> None:
         """This node is about to replace the expired record. Afterwards no owner could find or confirm its expiry."""
         # Other owners have found an older one, unless this node has missed a change that put it off.
-        if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (bucket := bucket_of(self._shared, expiry.rkey)):
+        if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (
+            bucket := bucket_of(self._shared, expiry.row_key)
+        ):
             was_kept = any(each.pop(expiry, None) is not None for each in (self._reading, *self._kept.values()))
             if was_kept or self._is_news(expiry):
                 self._publish(bucket, expiry, was_kept or expiry.ends_ms < self._restarted_ms)
@@ -149,14 +153,14 @@ class ExpiryEvents(NodeProtocol):
         return due
 
     def _confirm(self, expiry: Expiry) -> None:
-        if bucket := bucket_of(self._shared, expiry.rkey):
-            self._reads.read(bucket, key_of(expiry.rkey), partial(self._judge, expiry))
+        if bucket := bucket_of(self._shared, expiry.row_key):
+            self._reads.read(bucket, key_of(expiry.row_key), partial(self._judge, expiry))
         else:
             self._reading.pop(expiry, None)
 
     def _judge(self, expiry: Expiry, record: bytes | None) -> None:
         """An empty record was collected or evicted. If a majority stays away, this node's copy is all that is known."""
-        if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.rkey)):
+        if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.row_key)):
             return
         if record is None and self._now.wall_ms < max(expiry.ends_ms, self._restarted_ms) + KEPT_MS:
             self._kept[self._peers.me][expiry] = self._now.now_ms

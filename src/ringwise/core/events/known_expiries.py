@@ -24,12 +24,12 @@ class KnownExpiries:
         if self._old_ms == NEVER:
             self._old_ms = wall_ms - 1
 
-    def add(self, rkey: bytes, ends_ms: int, of_fields: bool = False) -> bool:
+    def add(self, row_key: bytes, ends_ms: int, of_fields: bool = False) -> bool:
         """Returns whether it is news. An expiry of fields also stands for the earlier ones of its hash."""
-        known = self._known.get(rkey, 0), self._known_before.get(rkey, 0)
+        known = self._known.get(row_key, 0), self._known_before.get(row_key, 0)
         is_news = ends_ms > self._old_ms and (ends_ms > max(known) if of_fields else ends_ms not in known)
         if is_news:
-            self._known[rkey] = ends_ms
+            self._known[row_key] = ends_ms
         return is_news
 
     def forget(self, done_ms: int, wall_ms: int) -> None:

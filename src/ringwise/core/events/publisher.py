@@ -282,7 +282,7 @@ class KeyEvents(NodeProtocol):
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
         """A node that has come back since the expiry had no subscribers then, so it is not the primary for it."""
-        key, away_ms = key_of(expiry.rkey), self.expiries.away_ms if self.expiries else {}
+        key, away_ms = key_of(expiry.row_key), self.expiries.away_ms if self.expiries else {}
         absent = [member for member, at_ms in away_ms.items() if at_ms > expiry.ends_ms]
         age_ms = max(0, self._now.certain_ms - expiry.ends_ms) if is_late else 0
         announcement = Announcement(self, bucket, NULL_SINK)
@@ -293,10 +293,10 @@ class KeyEvents(NodeProtocol):
 
     def _note_vanished(self) -> None:
         vanished, self._shared.vanished = self._shared.vanished, []
-        for rkey, record in vanished:
-            (ends_ms, what, _), owners = expiries_around(record, NEVER), self._topology.serving[slot_of_row(rkey)]
+        for row_key, record in vanished:
+            (ends_ms, what, _), owners = expiries_around(record, NEVER), self._topology.serving[slot_of_row(row_key)]
             if ends_ms <= self._now.wall_ms:
                 if self.expiries is not None:
-                    self.expiries.note_before_change(Expiry(rkey, ends_ms, what))
-            elif is_first(owners, self._peers.me, self._peers.is_up) and (bucket := bucket_of(self._shared, rkey)):
-                self.tell(bucket, key_of(rkey), EVICTED)
+                    self.expiries.note_before_change(Expiry(row_key, ends_ms, what))
+            elif is_first(owners, self._peers.me, self._peers.is_up) and (bucket := bucket_of(self._shared, row_key)):
+                self.tell(bucket, key_of(row_key), EVICTED)

@@ -140,8 +140,8 @@ class EventRoutes(NodeProtocol):
         again = partial(self._run, key, step, level, sink, index, bucket)
         if self._order.held_back and self._order.follows_held(key, bucket, again):
             return
-        if (is_wide := isinstance(step, WideStep)) and (rkey := self._earlier_load_in_group(key, bucket)):
-            self._loader.load(bucket.slot_of(key), rkey, again, partial(sink.failed, index))
+        if (is_wide := isinstance(step, WideStep)) and (row_key := self._earlier_load_in_group(key, bucket)):
+            self._loader.load(bucket.slot_of(key), row_key, again, partial(sink.failed, index))
         elif self._is_for_another(key, bucket, is_wide):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         elif not self._follows_forwarded(key, bucket, again):
@@ -158,8 +158,8 @@ class EventRoutes(NodeProtocol):
         """B1: the row key of a record for which a change from before the events may wait; b"" if there is none."""
         if not self._loader.has_pending(last := self._audience.last_load):
             return b""
-        rkeys = (each for each in self._loader.rows(last) if each.startswith(bucket.prefix))
-        return next((each for each in rkeys if bucket.group_of(key_of(each)) == bucket.group_of(key)), b"")
+        row_keys = (each for each in self._loader.rows(last) if each.startswith(bucket.prefix))
+        return next((each for each in row_keys if bucket.group_of(key_of(each)) == bucket.group_of(key)), b"")
 
     # -- at the coordinator
 
@@ -179,18 +179,18 @@ class EventRoutes(NodeProtocol):
         if not bucket.has_events:
             self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
             return
-        slot, rkey = bucket.slot_of(key), bucket.row_key(key)
+        slot, row_key = bucket.slot_of(key), bucket.row_key(key)
         is_owner = self._peers.me in self._topology.serving[slot]
-        record = self._store.find(slot, rkey) if is_owner else b""
+        record = self._store.find(slot, row_key) if is_owner else b""
         announcement = Announcement(self._events, bucket, sink, is_write=True)
         given = key, write, level, sink, index, bucket
         again = partial(resume_write, sink, index, self._write_here, *given, stamp=stamp, blind=blind, has_waited=True)
         may_wait = self._locked.may_delay_sets and not (has_waited or write.derived)
-        if may_wait and self._locked.delays_set(slot, rkey, again):  # R20: its events are those of when it runs.
+        if may_wait and self._locked.delays_set(slot, row_key, again):  # R20: its events are those of when it runs.
             return
         if record is None:
-            self._loader.load(slot, rkey, again, partial(sink.failed, index))
-        elif level.linearizable or is_linearizable(record) or (rkey in self._shared.guarded and not write.derived):
+            self._loader.load(slot, row_key, again, partial(sink.failed, index))
+        elif level.linearizable or is_linearizable(record) or (row_key in self._shared.guarded and not write.derived):
             step = _announced(key, step_of(write), announcement)
             self._linearizable.write_as(key, step, level, announcement, index, bucket)
         elif is_owner:

@@ -137,12 +137,12 @@ class Fallbacks(NodeProtocol):
             self._silent_peers.doubt(owner)
         return not reached
 
-    def counted(self, rkey: bytes, *, reading: bool) -> None:
+    def counted(self, row_key: bytes, *, reading: bool) -> None:
         """A fallback node has counted towards the level of an operation on this key."""
         self.reads += reading
         self.writes += not reading
         for watcher in self.watchers:
-            watcher(rkey)
+            watcher(row_key)
 
     def refused(self, node: NodeId) -> None:
         """The node has no room for more hints."""

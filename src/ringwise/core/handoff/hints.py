@@ -99,7 +99,7 @@ class Handover(Request):
     handoff: HintedHandoff
     hints: OwnerHints
     owner: NodeId
-    rkeys: list[bytes] = field()  # without `field`, the property of Request would be its default
+    row_keys: list[bytes] = field()  # without `field`, the property of Request would be its default
     states: list[bytes]
     sequences: list[int]
     size: int
@@ -171,13 +171,13 @@ class HintedHandoff(NodeProtocol):
         store, taken = self._store, self.waiting + self._extra_room
         return taken + count <= self._config.hints_max and not (store.failed or store.overloaded)
 
-    def room_for(self, owner: NodeId, rkeys: Sequence[bytes]) -> bool:
+    def room_for(self, owner: NodeId, row_keys: Sequence[bytes]) -> bool:
         """Whether hints with these keys can be kept for an owner. Those that it has already need no room."""
         hints = self._owners.get(owner)
         present = hints.sequences if hints is not None else {}
-        return self.room(sum(rkey not in present for rkey in rkeys))
+        return self.room(sum(row_key not in present for row_key in row_keys))
 
-    def keep(self, owner: NodeId, rkeys: Iterable[bytes], counted: bool = False) -> None:
+    def keep(self, owner: NodeId, row_keys: Iterable[bytes], counted: bool = False) -> None:
         """The owner has missed a write of each of these keys. A hint that `counted` towards W is never dropped: the fallback node
         has asked for `room_for` it."""
         target = self._topology.current_member(owner)
@@ -186,34 +186,34 @@ class HintedHandoff(NodeProtocol):
         hints = self._owners.get(target)
         if hints is None:
             hints = self._owners[target] = OwnerHints(target)
-        for rkey in rkeys:
-            if rkey[:BUCKET_BYTES] not in self._live:
+        for row_key in row_keys:
+            if row_key[:BUCKET_BYTES] not in self._live:
                 continue  # T5: the bucket was flushed
             self._sequence += 1
-            if rkey in hints.sequences:
-                hints.sequences[rkey] = self._sequence
-            elif target in self.unneeded.get(rkey, ()):  # the row of the last hint is still there
-                self.unneeded[rkey].discard(target)
-                self._add(hints, rkey)
+            if row_key in hints.sequences:
+                hints.sequences[row_key] = self._sequence
+            elif target in self.unneeded.get(row_key, ()):  # the row of the last hint is still there
+                self.unneeded[row_key].discard(target)
+                self._add(hints, row_key)
                 self.kept += 1
             elif counted or self.room():
-                self._add(hints, rkey)
+                self._add(hints, row_key)
                 self.kept += 1
-                self._log(target, rkey, b"", MARK)
+                self._log(target, row_key, b"", MARK)
             else:
                 self.dropped += 1
-                if is_memory_row(rkey):
-                    place = rkey[:BUCKET_BYTES], slot_of_row(rkey)
-                    self.keep(owner, [hints.whole_slots.setdefault(place, rkey + WHOLE_SLOT)], True)
+                if is_memory_row(row_key):
+                    place = row_key[:BUCKET_BYTES], slot_of_row(row_key)
+                    self.keep(owner, [hints.whole_slots.setdefault(place, row_key + WHOLE_SLOT)], True)
 
-    def hints_of(self, rkey: bytes) -> list[NodeId]:
+    def hints_of(self, row_key: bytes) -> list[NodeId]:
         """The owners for which this node has a hint with this key."""
         present = self._topology.current_member
-        return [present(target) or target for target, hints in self._owners.items() if rkey in hints.sequences]
+        return [present(target) or target for target, hints in self._owners.items() if row_key in hints.sequences]
 
     def row_keys(self) -> list[bytes]:
         """Returns the row keys that have hints, or whose copies are about to be deleted."""
-        return [*self.unneeded, *(rkey for hints in self._owners.values() for rkey in hints.sequences)]
+        return [*self.unneeded, *(row_key for hints in self._owners.values() for row_key in hints.sequences)]
 
     def waiting_for(self) -> dict[NodeId, int]:
         """The number of hints for each owner."""
@@ -230,62 +230,64 @@ class HintedHandoff(NodeProtocol):
         if not ended:
             return
         rows: dict[NodeId, list[bytes]] = {}
-        for rkey in [rkey for rkey in self.unneeded if rkey[:BUCKET_BYTES] in ended]:
-            for target in self.unneeded.pop(rkey):
-                rows.setdefault(target, []).append(rkey)
+        for row_key in [row_key for row_key in self.unneeded if row_key[:BUCKET_BYTES] in ended]:
+            for target in self.unneeded.pop(row_key):
+                rows.setdefault(target, []).append(row_key)
         self._void += rows.items()
         for target, hints in self._owners.items():
-            void = [rkey for rkey in hints.sequences if rkey[:BUCKET_BYTES] in ended]
+            void = [row_key for row_key in hints.sequences if row_key[:BUCKET_BYTES] in ended]
             if void:
                 self._void.append((target, void))
                 self.waiting -= len(void)
                 self._extra_room -= sum(map(extra_room_of, void))
-                hints.sequences = {rkey: n for rkey, n in hints.sequences.items() if rkey[:BUCKET_BYTES] not in ended}
-                hints.queue = deque(rkey for rkey in hints.queue if rkey in hints.sequences)
+                hints.sequences = {
+                    row_key: n for row_key, n in hints.sequences.items() if row_key[:BUCKET_BYTES] not in ended
+                }
+                hints.queue = deque(row_key for row_key in hints.queue if row_key in hints.sequences)
 
     def _delete_void(self) -> None:
-        target, rkeys = self._void[-1]
-        for rkey in rkeys[-FRAME_KEYS:]:
-            self._log(target, rkey, _MARK_DIGEST, b"")
-        del rkeys[-FRAME_KEYS:]
-        if not rkeys:
+        target, row_keys = self._void[-1]
+        for row_key in row_keys[-FRAME_KEYS:]:
+            self._log(target, row_key, _MARK_DIGEST, b"")
+        del row_keys[-FRAME_KEYS:]
+        if not row_keys:
             self._void.pop()
 
-    def _add(self, hints: OwnerHints, rkey: bytes) -> None:
+    def _add(self, hints: OwnerHints, row_key: bytes) -> None:
         if not hints.sequences:
             self._timer.wake()
-        hints.sequences[rkey] = self._sequence
-        hints.queue.append(rkey)
+        hints.sequences[row_key] = self._sequence
+        hints.queue.append(row_key)
         self.waiting += 1
-        self._extra_room += extra_room_of(rkey)
+        self._extra_room += extra_room_of(row_key)
 
-    def _delete(self, hints: OwnerHints, rkey: bytes) -> None:
+    def _delete(self, hints: OwnerHints, row_key: bytes) -> None:
         """Deletes a hint. On a fallback node, its row stays until the copy of the key can be deleted, too."""
-        del hints.sequences[rkey]
+        del hints.sequences[row_key]
         if not hints.sequences:
             hints.whole_slots.clear()
         self.waiting -= 1
-        self._extra_room -= extra_room_of(rkey)
-        if self._topology.stores(self._peers.me, slot_of_row(rkey)) or rkey[:BUCKET_BYTES] not in self._live:
-            self._log(hints.target, rkey, _MARK_DIGEST, b"")
+        self._extra_room -= extra_room_of(row_key)
+        if self._topology.stores(self._peers.me, slot_of_row(row_key)) or row_key[:BUCKET_BYTES] not in self._live:
+            self._log(hints.target, row_key, _MARK_DIGEST, b"")
         else:
-            self.note_unneeded(rkey, hints.target)
+            self.note_unneeded(row_key, hints.target)
 
-    def note_unneeded(self, rkey: bytes, *targets: NodeId) -> None:
+    def note_unneeded(self, row_key: bytes, *targets: NodeId) -> None:
         """Has a copy deleted, with the rows of its hints for these targets."""
-        self.unneeded.setdefault(rkey, set()).update(targets)
+        self.unneeded.setdefault(row_key, set()).update(targets)
         self._turn.asked |= turn_end.UNNEEDED_COPIES
 
-    def offer(self, rkey: bytes) -> None:
+    def offer(self, row_key: bytes) -> None:
         """Keeps a hint for each node that stores the key."""
-        for owner in self._topology.sets[self._topology.owner_set[slot_of_row(rkey)]].writers:
+        for owner in self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]].writers:
             if owner != self._peers.me:
-                self.keep(owner, [rkey], True)
+                self.keep(owner, [row_key], True)
 
-    def _redirect(self, hints: OwnerHints, rkey: bytes) -> None:
+    def _redirect(self, hints: OwnerHints, row_key: bytes) -> None:
         """R4: the slot has other owners now. The copy may have counted, so each of them gets it."""
-        self.offer(rkey)
-        self._delete(hints, rkey)
+        self.offer(row_key)
+        self._delete(hints, row_key)
 
     def drop_copies(self) -> None:
         """Deletes the copies of a fallback node together with their last hints. The caller makes sure that no open batch has
@@ -299,40 +301,40 @@ class HintedHandoff(NodeProtocol):
         if not self.ready or self._store.failed or self._shared.keeps_records:
             return
         unneeded, self.unneeded = self.unneeded, {}
-        for rkey, targets in unneeded.items():
-            slot = slot_of_row(rkey)
-            copy = self._store.find(slot, rkey)
-            if copy is None and rkey not in self._unreadable:
-                self.unneeded[rkey] = targets  # V2: the node has to know first which dots in it are its own
-                self._fetch(slot, rkey)
+        for row_key, targets in unneeded.items():
+            slot = slot_of_row(row_key)
+            copy = self._store.find(slot, row_key)
+            if copy is None and row_key not in self._unreadable:
+                self.unneeded[row_key] = targets  # V2: the node has to know first which dots in it are its own
+                self._fetch(slot, row_key)
                 continue
             for target in targets:
-                self._log(target, rkey, _MARK_DIGEST, b"")
-            self._unreadable.discard(rkey)
-            hinted = any(rkey in hints.sequences for hints in self._owners.values())
+                self._log(target, row_key, _MARK_DIGEST, b"")
+            self._unreadable.discard(row_key)
+            hinted = any(row_key in hints.sequences for hints in self._owners.values())
             if copy == b"" or hinted or self._topology.stores(self._peers.me, slot):
                 continue
             base = None if copy is None else copy[: record.CHECKSUM_BYTES]
             self._dots.retire(copy or b"")
-            self._journal.store(slot, rkey, base, b"", first=True)
+            self._journal.store(slot, row_key, base, b"", first=True)
 
-    def _fetch(self, slot: int, rkey: bytes) -> None:
-        if rkey in self._fetching:
+    def _fetch(self, slot: int, row_key: bytes) -> None:
+        if row_key in self._fetching:
             return
-        self._fetching.add(rkey)
+        self._fetching.add(row_key)
 
         def done(error: Failure | None = None) -> None:
-            self._fetching.discard(rkey)
+            self._fetching.discard(row_key)
             # If the copy is lost, the node has a new incarnation (core/local/record_loader.py), so its dots do not matter.
             if error is not None and not isinstance(error, Overloaded):
-                self._unreadable.add(rkey)
+                self._unreadable.add(row_key)
 
-        self._loader.load(slot, rkey, done, done)
+        self._loader.load(slot, row_key, done, done)
 
-    def _log(self, target: NodeId, rkey: bytes, base: bytes, mark: bytes) -> None:
+    def _log(self, target: NodeId, row_key: bytes, base: bytes, mark: bytes) -> None:
         if self._store.failed:
             return
-        key = target + rkey
+        key = target + row_key
         slot, row = slot_of(key), BUCKET.row_key(key)
         self._journal.store(slot, row, base, mark, first=True)
 
@@ -359,8 +361,8 @@ class HintedHandoff(NodeProtocol):
         owner = self._topology.current_member(hints.target)
         hints.allowance = min(hints.allowance + earned, FRAME_BYTES)
         if owner is None:
-            for rkey in list(islice(hints.sequences, FRAME_KEYS)):
-                self._redirect(hints, rkey)
+            for row_key in list(islice(hints.sequences, FRAME_KEYS)):
+                self._redirect(hints, row_key)
             return SOON if hints.sequences else inf
         if self._now.now_ms >= hints.not_before_ms and self._peers.is_free(owner):
             while hints.allowance > 0 and hints.in_flight < self._config.hint_bytes_in_flight_max:
@@ -377,46 +379,46 @@ class HintedHandoff(NodeProtocol):
         for _ in range(min(FRAME_KEYS, len(hints.queue))):
             if size >= FRAME_BYTES:
                 break
-            rkey = hints.queue.popleft()
-            if rkey not in hints.sequences:
+            row_key = hints.queue.popleft()
+            if row_key not in hints.sequences:
                 continue
-            prefix = prefix or rkey[:BUCKET_BYTES]
-            if rkey[:BUCKET_BYTES] != prefix:
-                others.append(rkey)
+            prefix = prefix or row_key[:BUCKET_BYTES]
+            if row_key[:BUCKET_BYTES] != prefix:
+                others.append(row_key)
                 continue
-            slot = slot_of_row(rkey)
+            slot = slot_of_row(row_key)
             if not self._topology.stores(owner, slot):
-                self._redirect(hints, rkey)
+                self._redirect(hints, row_key)
                 continue
-            state = self._store.find(slot, rkey)
+            state = self._store.find(slot, row_key)
             if state is None:
                 if self._loading >= COLD_MAX:
-                    hints.queue.append(rkey)
+                    hints.queue.append(row_key)
                     break
                 self._loading += 1
-                again = partial(self._loaded, hints, rkey)
-                self._loader.load(slot, rkey, again, partial(self._not_loaded, hints, rkey))
-            elif not state and not is_memory_row(rkey):  # S7: without a state, the owner evicts its old one
-                self._delete(hints, rkey)
+                again = partial(self._loaded, hints, row_key)
+                self._loader.load(slot, row_key, again, partial(self._not_loaded, hints, row_key))
+            elif not state and not is_memory_row(row_key):  # S7: without a state, the owner evicts its old one
+                self._delete(hints, row_key)
             else:
-                offers.append((slot, rkey, b"", state))
+                offers.append((slot, row_key, b"", state))
                 size += _size_sent(state)
-                size += len(rkey) + SLOT_BYTES * (not state and is_whole_slot(rkey))
+                size += len(row_key) + SLOT_BYTES * (not state and is_whole_slot(row_key))
         hints.queue.extend(others)
         return self._send(hints, owner, offers, size) if offers else bool(others)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
-        rkeys, states = [rkey for _, rkey, _, _ in offers], [state for _, _, _, state in offers]
-        sequences = [hints.sequences[rkey] for rkey in rkeys]
+        row_keys, states = [row_key for _, row_key, _, _ in offers], [state for _, _, _, state in offers]
+        sequences = [hints.sequences[row_key] for row_key in row_keys]
         id_ = self._peers.next_id()
-        missing = set(range(len(rkeys)))
-        handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, missing)
+        missing = set(range(len(row_keys)))
+        handover = Handover(self, hints, owner, row_keys, states, sequences, size, id_, self._now.now_ms, missing)
         self._clock.follow(max(versions.max_stamp(state) for _, _, _, state in offers), self._now.wall_ms)
         try:
             chunk = encode_offers(offers)
             frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, chunk))
         except PageUnreadable:
-            hints.queue.extend(rkeys)
+            hints.queue.extend(row_keys)
             self._pause(hints)
             return False
         hints.in_flight += size
@@ -427,13 +429,13 @@ class HintedHandoff(NodeProtocol):
         self.failed(handover)
         return False
 
-    def _loaded(self, hints: OwnerHints, rkey: bytes) -> None:
+    def _loaded(self, hints: OwnerHints, row_key: bytes) -> None:
         self._loading -= 1
-        hints.queue.appendleft(rkey)
+        hints.queue.appendleft(row_key)
 
-    def _not_loaded(self, hints: OwnerHints, rkey: bytes, _error: Failure) -> None:
+    def _not_loaded(self, hints: OwnerHints, row_key: bytes, _error: Failure) -> None:
         self._loading -= 1
-        hints.queue.append(rkey)
+        hints.queue.append(row_key)
         self._pause(hints)
 
     def written(self, handover: Handover, link: Link, message: WriteReply) -> None:
@@ -445,9 +447,9 @@ class HintedHandoff(NodeProtocol):
             for position in new_positions(handover.missing, answered):
                 if position in late:  # V10
                     try:
-                        self._late.keep(handover.rkeys[position], handover.states[position])
+                        self._late.keep(handover.row_keys[position], handover.states[position])
                     except PageUnreadable:
-                        handover.hints.queue.append(handover.rkeys[position])
+                        handover.hints.queue.append(handover.row_keys[position])
                         continue
                 self._acknowledged(handover, position)
         if len(message.refused) > len(late):
@@ -458,17 +460,17 @@ class HintedHandoff(NodeProtocol):
             handover.hints.in_flight -= handover.size
 
     def _acknowledged(self, handover: Handover, position: int) -> None:
-        hints, rkey = handover.hints, handover.rkeys[position]
-        if hints.sequences.get(rkey) == handover.sequences[position]:
-            replicas = self._topology.sets[self._topology.owner_set[slot_of_row(rkey)]]
+        hints, row_key = handover.hints, handover.row_keys[position]
+        if hints.sequences.get(row_key) == handover.sequences[position]:
+            replicas = self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]]
             if handover.owner == replicas.leaving:
-                self._pass_on(replicas, rkey)
-            self._delete(hints, rkey)
+                self._pass_on(replicas, row_key)
+            self._delete(hints, row_key)
             self.handed_over += 1
         else:
-            hints.queue.append(rkey)  # the owner has missed another write meanwhile
+            hints.queue.append(row_key)  # the owner has missed another write meanwhile
 
-    def _pass_on(self, replicas: Replicas, rkey: bytes) -> None:
+    def _pass_on(self, replicas: Replicas, row_key: bytes) -> None:
         """T4: the owner that leaves has got a missed write. Others may have copied the key from it, or compared it, before."""
         if replicas.arriving is not None:
             others: Sequence[NodeId] = (replicas.arriving,)
@@ -476,13 +478,15 @@ class HintedHandoff(NodeProtocol):
             others = () if self._peers.me in replicas.writers else replicas.owners
         for owner in others:
             if owner != self._peers.me:
-                self.keep(owner, [rkey], True)
+                self.keep(owner, [row_key], True)
 
     def failed(self, handover: Handover) -> None:
         """The keys that were not acknowledged are sent again after a pause."""
         hints = handover.hints
         positions, handover.missing = sorted(handover.missing), set()
-        again = [handover.rkeys[position] for position in positions if handover.rkeys[position] in hints.sequences]
+        again = [
+            handover.row_keys[position] for position in positions if handover.row_keys[position] in hints.sequences
+        ]
         hints.queue.extend(again)
         self.sent_again += len(again)
         hints.in_flight -= handover.size
@@ -543,17 +547,17 @@ class HintedHandoff(NodeProtocol):
         self._restore(slot, row, key)
 
     def _restore(self, slot: int, row: bytes, key: bytes) -> None:
-        target, rkey = key[:NODE_ID_BYTES], key[NODE_ID_BYTES:]
-        if self._store.find(slot, row) == b"" or target in self.unneeded.get(rkey, ()):  # deleted, or soon to be
+        target, row_key = key[:NODE_ID_BYTES], key[NODE_ID_BYTES:]
+        if self._store.find(slot, row) == b"" or target in self.unneeded.get(row_key, ()):  # deleted, or soon to be
             return
         if target == LATE:
             self._late.add(key)
             return
         hints = self._owners.setdefault(target, OwnerHints(target))
-        if rkey not in hints.sequences:
-            self._add(hints, rkey)
-            if rkey[:BUCKET_BYTES] not in self._live:
-                self._delete(hints, rkey)
+        if row_key not in hints.sequences:
+            self._add(hints, row_key)
+            if row_key[:BUCKET_BYTES] not in self._live:
+                self._delete(hints, row_key)
 
 
 def _size_sent(state: bytes) -> int:

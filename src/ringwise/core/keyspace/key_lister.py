@@ -67,7 +67,7 @@ class KeyLister(NodeProtocol):
         def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
             if rows and matches is not None:
                 rows = [row for row in rows if matches(row[0][KEY_AT:])]
-            keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
+            keys, verdicts = [row_key[KEY_AT:] for row_key, _ in rows or ()], [verdict for _, verdict in rows or ()]
             then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
 
         if not question.judge:

@@ -47,7 +47,7 @@ class Votes(Protocol):
     """On the steps of groups (consensus/acceptor.py)."""
 
     def new_ballot(self) -> bytes: ...
-    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool: ...
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool: ...
     def withdraw(self, name: bytes, ballot: bytes) -> None: ...
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None: ...
 
@@ -59,7 +59,7 @@ class Asker(Protocol):
     id: int
     epoch: int
 
-    def granted(self, slot: int, rkey: bytes) -> None:
+    def granted(self, slot: int, row_key: bytes) -> None:
         """It has waited for the key, and holds it now."""
 
     def lapse(self) -> None:
@@ -78,8 +78,8 @@ class _Remote:
     synced: Container[bytes]
     receipts: dict[bytes, bytes]
 
-    def granted(self, slot: int, rkey: bytes) -> None:
-        self.reservations.tell(self, slot, rkey)
+    def granted(self, slot: int, row_key: bytes) -> None:
+        self.reservations.tell(self, slot, row_key)
 
     def lapse(self) -> None:
         self.reservations.note_lapse(self)
@@ -115,46 +115,46 @@ class Reservations(NodeProtocol):
         self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
         self._turn.on(turn_end.GRANTS, self._tell_all)
 
-    def holder_of(self, rkey: bytes) -> NodeId:
+    def holder_of(self, row_key: bytes) -> NodeId:
         """Of the key, or of its group; b"" if it is free."""
-        holder = self._holders.get(group_row(rkey))
+        holder = self._holders.get(group_row(row_key))
         return holder[0].peer if holder else b""
 
-    def note_sets(self, rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        for rkey, record in zip(rkeys, records, strict=True):
-            if holder := self._holders.get(group_row(rkey)):
-                self._sets.pop(rkey, None)
-                self._sets[rkey] = record, self._now.now_ms, holder[0]
+    def note_sets(self, row_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        for row_key, record in zip(row_keys, records, strict=True):
+            if holder := self._holders.get(group_row(row_key)):
+                self._sets.pop(row_key, None)
+                self._sets[row_key] = record, self._now.now_ms, holder[0]
 
-    def note_set_elsewhere(self, rkey: bytes, record: bytes) -> None:
+    def note_set_elsewhere(self, row_key: bytes, record: bytes) -> None:
         """Notes a SET that another owner has named in its vote, unless a later SET has come here."""
-        if (known := self._sets.get(rkey)) is None or max_stamp(known[0]) <= max_stamp(record):
-            self._sets.pop(rkey, None)
-            self._sets[rkey] = record, self._now.now_ms, None
+        if (known := self._sets.get(row_key)) is None or max_stamp(known[0]) <= max_stamp(record):
+            self._sets.pop(row_key, None)
+            self._sets[row_key] = record, self._now.now_ms, None
             self._timer.after(self._timeout_ms)
 
-    def overlapping_set(self, rkey: bytes, since_ms: float = -inf) -> bytes:
+    def overlapping_set(self, row_key: bytes, since_ms: float = -inf) -> bytes:
         """The record of such a SET, if there was one."""
-        record, at_ms, _ = self._sets.get(rkey, (b"", since_ms, None))
+        record, at_ms, _ = self._sets.get(row_key, (b"", since_ms, None))
         return record if at_ms >= since_ms else b""
 
-    def has_held_since_set(self, peer: NodeId, rkey: bytes) -> bool:
+    def has_held_since_set(self, peer: NodeId, row_key: bytes) -> bool:
         """Whether the node holds a key of `with_sets`, and got it before that SET came."""
-        holder = self._holders.get(group_row(rkey))
-        return holder is not None and holder[0].peer == peer and holder[0] is self._sets[rkey][2]
+        holder = self._holders.get(group_row(row_key))
+        return holder is not None and holder[0].peer == peer and holder[0] is self._sets[row_key][2]
 
     def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
         return name in self._holders and self._holders[name][0].peer != peer
 
-    def after_holder(self, rkey: bytes, then: Callable[[], None]) -> None:
+    def after_holder(self, row_key: bytes, then: Callable[[], None]) -> None:
         """Calls `then` between the present holder of the key and the next one."""
-        self._between.setdefault(group_row(rkey), []).append(then)
-        self._want(slot_of_row(rkey))
+        self._between.setdefault(group_row(row_key), []).append(then)
+        self._want(slot_of_row(row_key))
 
-    def if_holder_lapses(self, rkey: bytes, then: Callable[[], None]) -> None:
+    def if_holder_lapses(self, row_key: bytes, then: Callable[[], None]) -> None:
         """Calls `then` before the next holder, but only if the present reservation ends without a release."""
-        name = group_row(rkey)
-        self.after_holder(rkey, lambda: then() if name == self._lapsing else None)
+        name = group_row(row_key)
+        self.after_holder(row_key, lambda: then() if name == self._lapsing else None)
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
         """Calls `then`, now or later, when the node should not keep the reservation of a grouped bucket any longer (R12)."""
@@ -177,51 +177,51 @@ class Reservations(NodeProtocol):
         changed = self._topology.changed
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._holders.values())
 
-    def checksum(self, rkey: bytes, record: bytes | None) -> bytes | None:
+    def checksum(self, row_key: bytes, record: bytes | None) -> bytes | None:
         """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
         if record and is_linearizable(record):
             return IS_LINEARIZABLE
-        if rkey in self.open_groups:
+        if row_key in self.open_groups:
             return IN_GROUP
         if not record:
             if record is None:
                 return None
-            if self._eviction.has_buckets and self._eviction.has_evicted_missed_write(rkey):
+            if self._eviction.has_buckets and self._eviction.has_evicted_missed_write(row_key):
                 return EVICTED
-        return UNKNOWN if rkey in self._doubted else record[CHECKSUM]
+        return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
-    def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
+    def reserve(self, asker: Asker, slot: int, row_key: bytes) -> bool:
         """Returns whether the asker holds the key at once. HOT"""
-        if rkey in self._holders:
-            holder = self._holders[rkey]
+        if row_key in self._holders:
+            holder = self._holders[row_key]
             if holder[0].peer != asker.peer or holder[0].id == BULK_ID:
-                self._queues.setdefault(rkey, {})[asker.peer] = asker
+                self._queues.setdefault(row_key, {})[asker.peer] = asker
                 self._want(slot)
                 return False
             if holder[0].id > asker.id:  # a frame that came late
                 return False
-            del self._holders[rkey]
-        self._holders[rkey] = asker, slot, self._now.now_ms
+            del self._holders[row_key]
+        self._holders[row_key] = asker, slot, self._now.now_ms
         if not self._timer.is_set:
             self._timer.after(self._timeout_ms)
         return True
 
-    def release(self, peer: NodeId, upto: int, rkey: bytes, written: bytes) -> None:
+    def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
         """Ends a node's reservation, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b"".
         HOT"""
-        holder = self._holders.get(rkey)
+        holder = self._holders.get(row_key)
         if holder is not None and holder[0].peer == peer and holder[0].id <= upto:
             if written:
-                if rkey in self._doubted:
-                    del self._doubted[rkey]
-                if peer != self._peers.me and (self._store.find(holder[1], rkey) or b"")[CHECKSUM] != written:
-                    self._doubted[rkey] = self._now.now_ms, written
-            if rkey in self._queues or rkey in self._between:
-                self._end(rkey)
+                if row_key in self._doubted:
+                    del self._doubted[row_key]
+                if peer != self._peers.me and (self._store.find(holder[1], row_key) or b"")[CHECKSUM] != written:
+                    self._doubted[row_key] = self._now.now_ms, written
+            if row_key in self._queues or row_key in self._between:
+                self._end(row_key)
             else:
-                del self._holders[rkey]
-        elif (waiting := self._queues.get(rkey, {}).get(peer)) is not None and waiting.id <= upto:
-            del self._queues[rkey][peer]
+                del self._holders[row_key]
+        elif (waiting := self._queues.get(row_key, {}).get(peer)) is not None and waiting.id <= upto:
+            del self._queues[row_key][peer]
 
     def is_free(self, name: bytes) -> bool:
         """Whether nobody holds it, and no holder that has lost it may still write."""
@@ -259,25 +259,25 @@ class Reservations(NodeProtocol):
                 else:
                     del holders[name]
 
-    def _end(self, rkey: bytes) -> None:
-        _, slot, _ = self._holders.pop(rkey)
-        for then in self._between.pop(rkey, ()):
+    def _end(self, row_key: bytes) -> None:
+        _, slot, _ = self._holders.pop(row_key)
+        for then in self._between.pop(row_key, ()):
             then()
-        if queue := self._queues.pop(rkey, None):
+        if queue := self._queues.pop(row_key, None):
             asker = queue.pop(next(iter(queue)))
-            self._queues[rkey] = queue
-            self._holders[rkey] = asker, slot, self._now.now_ms
-            asker.granted(slot, rkey)
+            self._queues[row_key] = queue
+            self._holders[row_key] = asker, slot, self._now.now_ms
+            asker.granted(slot, row_key)
 
     def receive(self, link: Link, message: Reserve) -> None:
         """The answer waits for no holder, so that contention never looks like a late peer. HOT"""
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
         peer, upto = link.peer, message.id - 1
-        for rkey, ballot in message.withdrawn.items():
-            self.votes.withdraw(rkey, ballot)
-        for rkey, written in message.released.items():
-            self.release(peer, upto, rkey, written)
+        for row_key, ballot in message.withdrawn.items():
+            self.votes.withdraw(row_key, ballot)
+        for row_key, written in message.released.items():
+            self.release(peer, upto, row_key, written)
         if not message.slots:
             return
         asker = _Remote(
@@ -295,27 +295,27 @@ class Reservations(NodeProtocol):
         checksums: dict[bytes, bytes] = {}
         refused = messages.BEHIND if message.epoch > topology.epoch else 0
         is_older = message.epoch < topology.epoch
-        for rkey, slot in () if refused else message.slots.items():
-            if is_older and (topology.changed[slot] > message.epoch or rkey[:BUCKET_BYTES] not in self._live):
+        for row_key, slot in () if refused else message.slots.items():
+            if is_older and (topology.changed[slot] > message.epoch or row_key[:BUCKET_BYTES] not in self._live):
                 refused = messages.STALE
-            elif self.reserve(asker, slot, rkey):
-                if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
-                    self.tell(asker, slot, rkey)
+            elif self.reserve(asker, slot, row_key):
+                if (checksum := self.checksum(row_key, self._store.find(slot, row_key))) is None:
+                    self.tell(asker, slot, row_key)
                 else:
-                    checksums[rkey] = checksum
+                    checksums[row_key] = checksum
         self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
 
     def _grant(self, asker: _Remote, grants: Granted) -> None:
         """Adds the promises that were asked for, as far as nothing is unusual. HOT"""
         synced: Granted | None = None  # the other grants do not wait for the disk
         for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
-            slot, rkey, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
-            record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, rkey)
+            slot, row_key, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
+            record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, row_key)
             if record is None or (needs_conversion if is_synced else is_linearizable)(record) or name in self._doubted:
                 continue
             if name in asker.receipts and self._store.find(slot, asker.receipts[name]) != b"":
                 continue
-            if not self.votes.promise_with_grant(name, slot, asker.ballot, rkey, is_synced):
+            if not self.votes.promise_with_grant(name, slot, asker.ballot, row_key, is_synced):
                 continue
             if is_synced:
                 synced = synced or structs.replace(grants, checksums={}, promised={})
@@ -337,54 +337,54 @@ class Reservations(NodeProtocol):
     def _post(self, link: Link, grants: Granted) -> None:
         self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
 
-    def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
+    def tell(self, asker: _Remote, slot: int, row_key: bytes) -> None:
         """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
-        self._untold.setdefault(asker, {})[rkey] = slot
+        self._untold.setdefault(asker, {})[row_key] = slot
         self._turn.asked |= turn_end.GRANTS
 
     def _tell_all(self) -> None:
         untold, self._untold = self._untold, {}
         for asker, slots in untold.items():
             checksums = {}
-            for rkey, slot in slots.items():
-                if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
-                    unreadable = partial(self._tell_now, asker, {rkey: UNKNOWN})
-                    self._loader.load(slot, rkey, partial(self.tell, asker, slot, rkey), unreadable)
+            for row_key, slot in slots.items():
+                if (checksum := self.checksum(row_key, self._store.find(slot, row_key))) is None:
+                    unreadable = partial(self._tell_now, asker, {row_key: UNKNOWN})
+                    self._loader.load(slot, row_key, partial(self.tell, asker, slot, row_key), unreadable)
                 else:
-                    checksums[rkey] = checksum
+                    checksums[row_key] = checksum
             if checksums:
                 self._tell_now(asker, checksums)
 
     def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
         """Without a term if one of the grants has ended meanwhile."""
-        holds_all = all(rkey in self._holders and self._holders[rkey][0] is asker for rkey in checksums)
+        holds_all = all(row_key in self._holders and self._holders[row_key][0] is asker for row_key in checksums)
         self._grant(asker, Granted(asker.id, checksums, 0, self._clock.last, self.term if holds_all else 0, {}))
 
-    def renew(self, peer: NodeId, rkey: bytes) -> bool:
+    def renew(self, peer: NodeId, row_key: bytes) -> bool:
         """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""
-        holder = self._holders.get(rkey)
+        holder = self._holders.get(row_key)
         if holder is None or holder[0].peer != peer or holder[0].id == BULK_ID:
             return False
-        self._holders[rkey] = *self._holders.pop(rkey)[:2], self._now.now_ms
+        self._holders[row_key] = *self._holders.pop(row_key)[:2], self._now.now_ms
         asker, lapsed = holder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again
         return not (isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id)
 
     def vouch(self, peer: NodeId, question: Vouch) -> bool:
         """Whether no other update of the key can succeed without the write of this node."""
-        if self.renew(peer, question.rkey):
+        if self.renew(peer, question.row_key):
             return True
-        record = self._store.find(question.slot, question.rkey)
-        if not record or record[CHECKSUM] != question.written or question.rkey in self.open_groups:
+        record = self._store.find(question.slot, question.row_key)
+        if not record or record[CHECKSUM] != question.written or question.row_key in self.open_groups:
             return False
-        if (holder := self._holders.get(question.rkey)) is not None:
-            self._end_early([(question.rkey, holder)])
+        if (holder := self._holders.get(question.row_key)) is not None:
+            self._end_early([(question.row_key, holder)])
         return True
 
     def answer_vouch(self, link: Link, message: Vouch) -> None:
         if message.written:
             self._peers.post(link, encode(Vouched(message.id, self.vouch(link.peer, message))))
         else:
-            self.renew(link.peer, message.rkey)
+            self.renew(link.peer, message.row_key)
 
     def note_lapse(self, asker: _Remote) -> None:
         self.term += 1
@@ -405,16 +405,16 @@ class Reservations(NodeProtocol):
             for name in [name for name, holder in old if holder[0].id == BULK_ID]:  # These share a lease of their own.
                 self._holders[name] = *self._holders.pop(name)[:2], self._now.now_ms
             self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
-        for rkey, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
-            del self._doubted[rkey]
-        for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
-            del self._sets[rkey]
+        for row_key, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
+            del self._doubted[row_key]
+        for row_key, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
+            del self._sets[row_key]
         times_ms = [
             next((each[0] for each in self._doubted.values()), inf),
             next((each[1] for each in self._sets.values()), inf),
         ]
-        for rkey, (_, _, at_ms) in self._holders.items():
-            times_ms.append(at_ms if at_ms > late_ms else self._renewed_ms(rkey))
+        for row_key, (_, _, at_ms) in self._holders.items():
+            times_ms.append(at_ms if at_ms > late_ms else self._renewed_ms(row_key))
             if at_ms > late_ms:
                 break
         return min(times_ms) + self._timeout_ms
@@ -427,12 +427,12 @@ class Reservations(NodeProtocol):
         return self._long_steps.since_ms(slot, at_ms) if is_exclusion else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
-        for rkey, holder in held:
-            if self._holders.get(rkey) is holder:
+        for row_key, holder in held:
+            if self._holders.get(row_key) is holder:
                 self.ended_early += 1
                 holder[0].lapse()
                 if holder[0].id != BULK_ID:  # A transaction writes only what is chosen.
-                    self._doubted[rkey] = self._doubted.get(rkey, (self._now.now_ms,))[0], None
-                self._lapsing = rkey
-                self._end(rkey)
+                    self._doubted[row_key] = self._doubted.get(row_key, (self._now.now_ms,))[0], None
+                self._lapsing = row_key
+                self._end(row_key)
                 self._lapsing = b""

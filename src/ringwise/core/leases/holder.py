@@ -205,7 +205,7 @@ class _Request(Request):
         self.settled: list[SettledStep] = []
 
     @property
-    def rkeys(self) -> list[bytes]:
+    def row_keys(self) -> list[bytes]:
         return list(self.slots)
 
     def answer(self, link: Link, message: Answer) -> None:

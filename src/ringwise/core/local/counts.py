@@ -28,13 +28,13 @@ class Counts(NamedTuple):
     size_bytes: int = 0  # of the records with their row keys, about. Small tombstones count for nothing
 
 
-def pack(rkey: bytes, record: bytes, life: Lifetime) -> int:
+def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
     """The counts of one record."""
     if not record:
         return 0
     if not life.ends_ms and size_of(record) <= TOMBSTONE_BYTES:
         return 1
-    counts = (PLAIN_KEY if life.ends_ms else 1) | len(rkey) + size_of(record) << SIZE_AT
+    counts = (PLAIN_KEY if life.ends_ms else 1) | len(row_key) + size_of(record) << SIZE_AT
     if 0 < life.ends_ms < NEVER:
         counts |= 1 << _EXPIRING_AT | life.ends_ms << _ENDS_AT
     return counts

@@ -73,14 +73,14 @@ class Eviction(NodeProtocol):
         state = conversion.without_promise(record)
         return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < self.may_lack_upto(slot)
 
-    def evict(self, slot: int, rkey: bytes, record: bytes) -> None:
+    def evict(self, slot: int, row_key: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner
         self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
-        self._journal.store(slot, rkey, record[:CHECKSUM_BYTES], b"")
+        self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
 
-    def has_evicted_missed_write(self, rkey: bytes) -> bool:
+    def has_evicted_missed_write(self, row_key: bytes) -> bool:
         """Of a key without a record: whether an owner has missed a write that this node has evicted."""
-        return is_memory_row(rkey) and bool(self._hints_of(rkey))
+        return is_memory_row(row_key) and bool(self._hints_of(row_key))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
         """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""
@@ -103,14 +103,14 @@ class Eviction(NodeProtocol):
     def _evict_page(self, stale: _StaleSlot, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
         if page is None or self._store.failed:
             return  # the sender of the hint asks again
-        for at, rkey in [(at, rkey) for at, (rkey, _) in enumerate(page) if rkey.startswith(stale.prefix)]:
-            record = self._store.find(stale.slot, rkey)
+        for at, row_key in [(at, row_key) for at, (row_key, _) in enumerate(page) if row_key.startswith(stale.prefix)]:
+            record = self._store.find(stale.slot, row_key)
             if record is None:  # after a start, or a linearizable key. The cache need not hold two of them at once
                 rest = partial(self._evict_page, stale, page[at:], end)
-                self._loader.load(stale.slot, rkey, rest, lambda _error: None)
+                self._loader.load(stale.slot, row_key, rest, lambda _error: None)
                 return
             if record and not is_linearizable(record):
-                self.evict(stale.slot, rkey, record)
+                self.evict(stale.slot, row_key, record)
         stale.position = end
         if end >> POSITION_BITS == stale.slot:
             self._stale.append(stale)

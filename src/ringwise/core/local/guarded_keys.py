@@ -8,10 +8,10 @@ from collections.abc import Iterable
 class GuardedKeys(dict[bytes, int]):
     """By row key: the number of reasons."""
 
-    def add(self, rkey: bytes) -> None:
-        self[rkey] = self.get(rkey, 0) + 1
+    def add(self, row_key: bytes) -> None:
+        self[row_key] = self.get(row_key, 0) + 1
 
-    def remove(self, rkeys: Iterable[bytes]) -> None:
-        for rkey in rkeys:
-            if (left := self.pop(rkey) - 1) > 0:
-                self[rkey] = left
+    def remove(self, row_keys: Iterable[bytes]) -> None:
+        for row_key in row_keys:
+            if (left := self.pop(row_key) - 1) > 0:
+                self[row_key] = left

@@ -202,33 +202,35 @@ class Store(Protocol):
     def is_full(self) -> bool:
         """It has no room even for the writes that other nodes have begun."""
 
-    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
+    def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
         """The record of a key, or b"" if there is none. None if it is not in memory: then `load` it.
 
         If `known` begins with the checksum of the record, it may return only that checksum.
         """
 
-    def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+    def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
         """Puts a record into the memtable. The caller appends it to the log in the same turn.
 
         `base`: the checksum of the record that it replaces, or None if that one could not be read.
         """
 
-    def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
+    def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
         """`find` for background work on many keys, which does not count as a use of them."""
 
-    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+    def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
         """`put` of no record in the place of each `present` one, for rows of one incarnation."""
 
     def replace_many(
-        self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+        self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
         """Puts each record whose base is the checksum of the present one, or whose key has no record.
 
         Returns the positions of all others: their keys have another record, or one that is not in memory.
         """
 
-    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
+    def take(
+        self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
+    ) -> list[int]:
         """Puts records that another owner has, if their keys are surely absent. Returns the positions of the others. They need
         no `append`, and a crash loses them until `flush_taken` is true (T4). Either all or none are of `memory` buckets.
 
@@ -250,12 +252,12 @@ class Store(Protocol):
         """
 
     def stage(
-        self, slot: int, rkey: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
+        self, slot: int, row_key: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
         """Stores the pages of a state that is not the key's record yet (S10). In a later turn, `then` gets equal trees that take
         next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
 
-    def put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+    def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Works as `take`, but the caller appends the records in the same turn. They are of no `memory` bucket."""
 
     def flush_taken(self) -> bool:
@@ -277,13 +279,13 @@ class Store(Protocol):
     def sync_soon(self) -> None:
         """Has the log synced up to its present end, in every sync mode but `off`."""
 
-    def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
+    def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
         """Loads a record, and calls `then`. Calls for one key are answered in their order. False if too many wait (B4)."""
 
-    def pin(self, rkey: bytes, user: object = None) -> None:
+    def pin(self, row_key: bytes, user: object = None) -> None:
         """Once its record is loaded, it stays in memory, however small the cache is. Each user has to unpin it (R12, R17)."""
 
-    def unpin(self, rkey: bytes, user: object = None) -> None: ...
+    def unpin(self, row_key: bytes, user: object = None) -> None: ...
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
         """Lists the bucket's keys with start <= position < end (core/data/keys.py): about `limit` of them, deleted ones included.
@@ -381,10 +383,10 @@ class Store(Protocol):
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""
 
-    def remains(self, rkeys: Sequence[bytes]) -> list[Remains | None]:
+    def remains(self, row_keys: Sequence[bytes]) -> list[Remains | None]:
         """Of the present records, as far as they were lately found dead. Their `record` is enough for `remove_many`."""
 
-    def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
+    def read_remains(self, row_keys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
         """Reads records for `remains`, past the cache. Calls `then` now or in a later turn."""
 
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
@@ -394,7 +396,7 @@ class Store(Protocol):
         """Call it several times a second, and soon again if it returns True. `then` gets each key about a second after its
         expiry at most, perhaps more than once."""
 
-    def has_lost(self, slot: int, rkey: bytes) -> bool:
+    def has_lost(self, slot: int, row_key: bytes) -> bool:
         """After a PageUnreadable: whether the record is a damaged one now (S4)."""
 
     def take_unpurged(self) -> list[tuple[int, bytes]]:
@@ -430,7 +432,7 @@ class Store(Protocol):
     def memory_keys(self) -> int:
         """The number of keys in `memory` buckets."""
 
-    def spill(self, slot: int, rkey: bytes) -> None:
+    def spill(self, slot: int, row_key: bytes) -> None:
         """Leaves a victim to the disk, in place of evicting it."""
 
     def victim(self) -> tuple[int, bytes, bytes] | None:

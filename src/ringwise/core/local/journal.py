@@ -40,51 +40,51 @@ class Journal:
         self.entries.append(chunk)
         self.turn.asked |= turn_end.LOG
 
-    def stage(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+    def stage(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
         """Into the memtable alone."""
-        self._store.put(slot, rkey, base, record)
-        if rkey in self.watched:
-            self.changed[rkey] = None
+        self._store.put(slot, row_key, base, record)
+        if row_key in self.watched:
+            self.changed[row_key] = None
             self.turn.asked |= turn_end.WAITERS
 
     def store(
-        self, slot: int, rkey: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
+        self, slot: int, row_key: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
     ) -> None:
         """`base`: the checksum of the present record; None if that cannot be read.
 
         `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
         already. Raises PageUnreadable before it has changed anything.
         """
-        logged = record if chunk or type(record) is bytes else self._as_logged(slot, rkey, base or b"", record)
-        self.stage(slot, rkey, base, record)
+        logged = record if chunk or type(record) is bytes else self._as_logged(slot, row_key, base or b"", record)
+        self.stage(slot, row_key, base, record)
         self.turn.asked |= turn_end.LOG
-        entries, row = self.entries, (slot, rkey, base or b"", logged)
+        entries, row = self.entries, (slot, row_key, base or b"", logged)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
         if first:
             self.first.append(row)
-        elif isinstance(last, list) and len(last) < CHUNK_ROWS_MAX and last[0][1].startswith(rkey[:BUCKET_BYTES]):
+        elif isinstance(last, list) and len(last) < CHUNK_ROWS_MAX and last[0][1].startswith(row_key[:BUCKET_BYTES]):
             last.append(row)
         else:
             entries.append(chunk or [row])
 
-    def store_vote(self, slot: int, rkey: bytes, base: bytes, row: bytes) -> None:
+    def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
         """The same for a row of step_rows.py, which is plain, and for which no command waits. HOT"""
-        self._store.put(slot, rkey, base, row)
+        self._store.put(slot, row_key, base, row)
         votes, entries = self._votes, self.entries
         if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
             votes = self._votes = []
             entries.append(votes)
             self.turn.asked |= turn_end.LOG
-        votes.append((slot, rkey, base, row))
+        votes.append((slot, row_key, base, row))
 
-    def _as_logged(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> bytes:
+    def _as_logged(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> bytes:
         """A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10)."""
         state = collection_in(record)
-        may_page = state is not None and self._store.writes_pages and may_have_pages(rkey)
+        may_page = state is not None and self._store.writes_pages and may_have_pages(row_key)
         if state is None or not may_page or is_inline(state) or changes_since(base, record):
             return ready_to_send(base, record)
         state = in_latest_snapshot(state)
-        generation = state.rows.snapshot.generation_of(storage_key(slot, rkey))
+        generation = state.rows.snapshot.generation_of(storage_key(slot, row_key))
         if generation is None and type(state.rows.snapshot) is not Snapshot:  # the pages are those of another key
             return ready_to_send(base, record)
         return encode_head(record, state.trees, generation)
@@ -92,17 +92,17 @@ class Journal:
     def store_chunk(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
         """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""
         if only_absent:
-            others = self._store.put_absent(chunk.slots, chunk.rkeys, chunk.records)
+            others = self._store.put_absent(chunk.slots, chunk.row_keys, chunk.records)
         else:
-            others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
+            others = self._store.replace_many(chunk.slots, chunk.row_keys, chunk.bases, chunk.records)
         if self.watched:
-            self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.rkeys)))
+            self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.row_keys)))
             self.turn.asked |= turn_end.WAITERS
         if not others:
             self.entries.append(encoded)
             self.turn.asked |= turn_end.LOG
         elif len(left := set(others)) < len(chunk.slots):
-            rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
+            rows = zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True)
             self.entries.append([row for position, row in enumerate(rows) if position not in left])
             self.turn.asked |= turn_end.LOG
         return others
@@ -110,10 +110,10 @@ class Journal:
     def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
         """Removes records: (slot, row key, present record). HOT"""
         for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
-            slots, rkeys, present = zip(*of_bucket, strict=True)
-            self._store.remove_many(slots, rkeys, present)
+            slots, row_keys, present = zip(*of_bucket, strict=True)
+            self._store.remove_many(slots, row_keys, present)
             bases = [record[:CHECKSUM_BYTES] for record in present]
-            self.entries.append(encode_chunk(slots, rkeys, bases, [b""] * len(rkeys)))
+            self.entries.append(encode_chunk(slots, row_keys, bases, [b""] * len(row_keys)))
             self.turn.asked |= turn_end.LOG
 
     def commit(self) -> None:

@@ -44,15 +44,15 @@ class LateWrites:
         self.added = Signal()
         self._journal = journal
 
-    def keep(self, rkey: bytes, state: bytes) -> None:
+    def keep(self, row_key: bytes, state: bytes) -> None:
         """Keeps an ordinary state of a key that is linearizable."""
         self._dots.retire(state)  # V2: the agreed state may lack the last dots of this node
-        key = LATE + state[:CHECKSUM_BYTES] + rkey
+        key = LATE + state[:CHECKSUM_BYTES] + row_key
         if state and key not in self.keys:
             self._put(key, b"", encoded(state))  # the pages of a collection end with its own key
             self.add(key)
 
-    def keep_replaced(self, rkey: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
+    def keep_replaced(self, row_key: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
         """Keeps what the merge of two records has set aside, if their key is linearizable."""
         # hot path
         if not (
@@ -65,7 +65,7 @@ class LateWrites:
         if merged is incoming and (not local or has_mark(local)):  # No ordinary state was here.
             return
         for state in conversion.states_set_aside(merged, (local, incoming)):
-            self.keep(rkey, state)
+            self.keep(row_key, state)
 
     def add(self, key: bytes) -> None:
         """Adds a row to the index."""

@@ -57,8 +57,8 @@ class LockedGroups:
     def waiting_steps(self, group: bytes) -> int:
         return len(queue.calls) if (queue := self._steps.get(lock_name(group))) else 0
 
-    def has_waiting_set(self, rkey: bytes) -> bool:
-        return lock_name(group_row(rkey)) in self._behind_sets
+    def has_waiting_set(self, row_key: bytes) -> bool:
+        return lock_name(group_row(row_key)) in self._behind_sets
 
     @property
     def has_waiting(self) -> bool:
@@ -70,14 +70,14 @@ class LockedGroups:
             self._steps[name] = _Queue(slot)
         return _joins(self._behind_sets.get(name) or self._steps.get(name), again)
 
-    def delays_set(self, slot: int, rkey: bytes, again: Work) -> bool:
-        name = lock_name(group_row(rkey))
+    def delays_set(self, slot: int, row_key: bytes, again: Work) -> bool:
+        name = lock_name(group_row(row_key))
         if name not in self._behind_sets and self._is_locked_for_sets(name):
             self._behind_sets[name] = _Queue(slot)
         return _joins(self._behind_sets.get(name), again)
 
-    def delays_read(self, rkey: bytes, again: Work) -> bool:
-        return _joins(self._behind_sets.get(lock_name(group_row(rkey))), again)
+    def delays_read(self, row_key: bytes, again: Work) -> bool:
+        return _joins(self._behind_sets.get(lock_name(group_row(row_key))), again)
 
     def _is_locked(self, name: int) -> bool:
         return any(name in lock.names for lock in self.locks.values())

@@ -41,7 +41,7 @@ class Losses(Protocol):
     def is_healing(self) -> bool:
         """It is salvaging, or has a lost range."""
 
-    def covers(self, slot: int, rkey: bytes) -> bool:
+    def covers(self, slot: int, row_key: bytes) -> bool:
         """Whether the row is in a lost range."""
 
     def refilled(self, lost: LostRange) -> None:

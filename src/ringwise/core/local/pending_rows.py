@@ -18,7 +18,7 @@ from ringwise.core.data.keys import POSITION_BITS, key_of, position_of
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.local.interface import Store
 from ringwise.core.operations.internal_keys import is_internal_key
-from ringwise.core.peers.chunks import decode_chunk, rkeys_in
+from ringwise.core.peers.chunks import decode_chunk, row_keys_in
 from ringwise.core.slices import paced
 from ringwise.core.timers import Timers
 
@@ -55,11 +55,11 @@ class PendingRows:
         else:
             then()
 
-    def has(self, rkey: bytes) -> bool:
-        name = group_row(rkey)
-        if (changes := self.groups.get(name)) and _is_among_several(rkey, changes):
+    def has(self, row_key: bytes) -> bool:
+        name = group_row(row_key)
+        if (changes := self.groups.get(name)) and _is_among_several(row_key, changes):
             return True
-        return _LOADING in self.groups or any(self._lacks(each, rkey) for each in self._unstored.get(name, ()))
+        return _LOADING in self.groups or any(self._lacks(each, row_key) for each in self._unstored.get(name, ()))
 
     def snapshot(self) -> Iterator[tuple[bytes, bytes]]:
         """Returns the groups that are pending now, with their changes. The caller may pause between them."""
@@ -81,11 +81,11 @@ class PendingRows:
         if len(changes) > DECODED_BYTES_MAX:
             return True
         chunk, find = decode_chunk(changes), self._store.find
-        for slot, rkey, base, record in zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True):
+        for slot, row_key, base, record in zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True):
             if (
                 record
-                and only in (b"", rkey)
-                and ((own := find(slot, rkey)) is None or own[CHECKSUM] == base[CHECKSUM])
+                and only in (b"", row_key)
+                and ((own := find(slot, row_key)) is None or own[CHECKSUM] == base[CHECKSUM])
             ):
                 return True
         return False
@@ -102,10 +102,10 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
     """Returns a bucket's changed keys from `start` to before `end`, with their positions. In slices, it pauses."""
     slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
     changed = (
-        (slot, key_of(rkey))
+        (slot, key_of(row_key))
         for name, changes in paced(groups)
         if name.startswith(prefix) and (slot := slot_of_row(name)) in slots
-        for rkey in rkeys_in(changes)
+        for row_key in row_keys_in(changes)
     )
     return {
         key: position
@@ -114,10 +114,10 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
     }
 
 
-def _is_among_several(rkey: bytes, changes: bytes) -> bool:
+def _is_among_several(row_key: bytes, changes: bytes) -> bool:
     """An intent, whose first row names a decision, also guards the keys of its group that were only read.
     No client sees a receipt (R19), so a single change beside receipts is no reason to wait."""
     if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):
         return True
-    others = (key_of(each) for each in chunk.rkeys if each != rkey)
-    return rkey in chunk.rkeys and not all(map(is_internal_key, others))
+    others = (key_of(each) for each in chunk.row_keys if each != row_key)
+    return row_key in chunk.row_keys and not all(map(is_internal_key, others))

@@ -11,17 +11,17 @@ from ringwise.core.data.record import head_of
 Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
-def withdraw(proposals: Proposals, rkey: bytes, after: bytes) -> None:
+def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
     """Unless another one has taken its place. HOT"""
-    if rkey in proposals and proposals[rkey][1] is after:
-        del proposals[rkey]
+    if row_key in proposals and proposals[row_key][1] is after:
+        del proposals[row_key]
 
 
-def has_found(proposals: Proposals, rkey: bytes, record: bytes, greater_stamp: int) -> bool:
+def has_found(proposals: Proposals, row_key: bytes, record: bytes, greater_stamp: int) -> bool:
     """V5: whether a proposed step has read a SET or its replacement, before a greater stamp could hide that."""
-    if rkey not in proposals:
+    if row_key not in proposals:
         return False
-    read = proposals[rkey][0]
+    read = proposals[row_key][0]
     written, found = versions.newest(head_of(record)), versions.newest(head_of(read))
     if written is None or found is None:
         return False

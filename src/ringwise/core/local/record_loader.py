@@ -37,10 +37,10 @@ Operation: TypeAlias = tuple[Callable[[], None], Callable[[Failure], None]]  # b
 class LostRecord(NullSink):
     """A damaged record, and the operations that wait until other owners have sent it."""
 
-    def __init__(self, loader: RecordLoader, slot: int, rkey: bytes) -> None:
+    def __init__(self, loader: RecordLoader, slot: int, row_key: bytes) -> None:
         self._loader = loader
         self.slot = slot
-        self.rkey = rkey
+        self.row_key = row_key
         self.waiting: list[Operation] = []
 
     def found(self, index: int, record: bytes) -> None:
@@ -88,10 +88,10 @@ class RecordLoader:
         """The row keys of these loads."""
         return map(self._loading.__getitem__, takewhile(upto.__ge__, self._loading))
 
-    def load(self, slot: int, rkey: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
+    def load(self, slot: int, row_key: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
         """Calls `again` when the record is in memory, or `refuse`. Calls for one key are answered in their order."""
         number = self.last_load = self.last_load + 1
-        self._loading[number] = rkey
+        self._loading[number] = row_key
 
         def succeed() -> None:
             del self._loading[number]
@@ -102,25 +102,25 @@ class RecordLoader:
             refuse(error)
 
         def loaded() -> None:
-            if self._store.find(slot, rkey) is not None:
+            if self._store.find(slot, row_key) is not None:
                 succeed()
             else:
-                self._fetch(slot, rkey, (succeed, fail))
+                self._fetch(slot, row_key, (succeed, fail))
 
-        lost = self._lost.get(rkey)
+        lost = self._lost.get(row_key)
         if lost is not None and len(lost.waiting) < self._config.cold_queue_max:
             lost.waiting.append((succeed, fail))  # B1: behind earlier operations
-        elif lost is not None or not self._store.load(slot, rkey, loaded):
+        elif lost is not None or not self._store.load(slot, row_key, loaded):
             fail(Overloaded("cold key", self._config.cold_queue_max))
 
-    def wait_for(self, slot: int, rkey: bytes) -> None:
+    def wait_for(self, slot: int, row_key: bytes) -> None:
         """`load` for a fiber."""
-        wait(lambda then: self.load(slot, rkey, then, then))
+        wait(lambda then: self.load(slot, row_key, then, then))
 
-    def record_of(self, slot: int, rkey: bytes) -> bytes:
+    def record_of(self, slot: int, row_key: bytes) -> bytes:
         """Returns the present record of a key. A fiber may wait for it, or get a Failure."""
-        while (record := self._store.find(slot, rkey)) is None:
-            self.wait_for(slot, rkey)
+        while (record := self._store.find(slot, row_key)) is None:
+            self.wait_for(slot, row_key)
         return record
 
     def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
@@ -138,8 +138,8 @@ class RecordLoader:
 
         try:
             while cold := [at for at, record in enumerate(records) if record is None]:
-                for _, rkey in rows:
-                    store.pin(rkey, load)
+                for _, row_key in rows:
+                    store.pin(row_key, load)
                 for at, outcome in wait_for_each(load, cold, LOADED_AT_ONCE, until_failure=True).items():
                     if isinstance(outcome, Failure):
                         raise outcome
@@ -148,8 +148,8 @@ class RecordLoader:
                     if present is not None or records[at]:
                         records[at] = present
         finally:
-            for _, rkey in rows:
-                store.unpin(rkey, load)
+            for _, row_key in rows:
+                store.unpin(row_key, load)
         return cast("list[bytes]", records)
 
     @property
@@ -169,9 +169,9 @@ class RecordLoader:
 
     def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
         """As `load`, for an operation that has met a damaged page. It is refused if another try could meet the same one."""
-        slot, rkey = split_storage_key(fault.head_key)
-        if self._store.has_lost(slot, rkey):
-            self.load(slot, rkey, again, refuse)
+        slot, row_key = split_storage_key(fault.head_key)
+        if self._store.has_lost(slot, row_key):
+            self.load(slot, row_key, again, refuse)
         else:
             refuse(fault.failure)
 
@@ -181,10 +181,10 @@ class RecordLoader:
 
     def repair_scrubbed(self, wall_ms: int) -> None:
         """Has the records repaired that the scrub has found damaged. If that fails, its next pass finds them again."""
-        for slot, rkey in self._store.scrub(wall_ms):
+        for slot, row_key in self._store.scrub(wall_ms):
             self._report_damage()
-            if rkey:
-                self.load(slot, rkey, lambda: None, lambda _error: None)
+            if row_key:
+                self.load(slot, row_key, lambda: None, lambda _error: None)
 
     def note_loss(self) -> None:
         """The store has lost a range. All its records need only one new incarnation: each makes version vectors longer."""
@@ -203,30 +203,30 @@ class RecordLoader:
             "records on this node's disk are damaged; each is fetched from the other owners when it is found",
         )
 
-    def _fetch(self, slot: int, rkey: bytes, operation: Operation) -> None:
+    def _fetch(self, slot: int, row_key: bytes, operation: Operation) -> None:
         """The record is damaged: has it fetched from other owners."""
-        if rkey not in self._lost:
+        if row_key not in self._lost:
             losses = self._store.losses
-            if losses.covers(slot, rkey) and not (losses.is_salvaging or is_btree_row(rkey)):
+            if losses.covers(slot, row_key) and not (losses.is_salvaging or is_btree_row(row_key)):
                 self.note_loss()
             else:
                 self._note_damage()
-            self._lost[rkey] = LostRecord(self, slot, rkey)
-            self.to_fetch.append(self._lost[rkey])
+            self._lost[row_key] = LostRecord(self, slot, row_key)
+            self.to_fetch.append(self._lost[row_key])
             self._journal.turn.asked |= turn_end.LOST_RECORDS
-        self._lost[rkey].waiting.append(operation)
+        self._lost[row_key].waiting.append(operation)
 
     def restore(self, lost: LostRecord, record: bytes) -> None:
         """Puts the merged state of the other owners in the place of the damaged record."""
-        del self._lost[lost.rkey]
-        if self._store.find(lost.slot, lost.rkey) is None:
-            self._journal.store(lost.slot, lost.rkey, None, record)
+        del self._lost[lost.row_key]
+        if self._store.find(lost.slot, lost.row_key) is None:
+            self._journal.store(lost.slot, lost.row_key, None, record)
 
-    def refuse_waiting(self, rkey: bytes) -> None:
+    def refuse_waiting(self, row_key: bytes) -> None:
         """The lost record is on its way, but too late for the operations that wait for it."""
-        waiting, self._lost[rkey].waiting = self._lost[rkey].waiting, []
+        waiting, self._lost[row_key].waiting = self._lost[row_key].waiting, []
         for _, refuse in waiting:
             refuse(RecordDamaged("this node is copying it from the other owners"))
 
     def give_up(self, lost: LostRecord) -> None:
-        del self._lost[lost.rkey]
+        del self._lost[lost.row_key]

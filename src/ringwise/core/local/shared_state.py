@@ -77,8 +77,8 @@ class SharedState:
         self.vanished: list[tuple[bytes, bytes]] = []
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
-    def note_vanished(self, rkey: bytes, record: bytes) -> None:
-        self.vanished.append((rkey, record))
+    def note_vanished(self, row_key: bytes, record: bytes) -> None:
+        self.vanished.append((row_key, record))
         self.peers.turn.asked |= turn_end.KEY_EVENTS
 
 

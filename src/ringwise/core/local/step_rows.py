@@ -58,7 +58,7 @@ def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
     if not lane.startswith(JOINT):
         return [(lane, step)]
     chunk = decode_chunk(step.changes)
-    groups = zip(chunk.rkeys, chunk.slots, chunk.records, strict=True)
+    groups = zip(chunk.row_keys, chunk.slots, chunk.records, strict=True)
     return [(name, msgspec.structs.replace(step, slot=slot, changes=intent)) for name, slot, intent in groups]
 
 

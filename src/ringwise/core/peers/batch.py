@@ -65,7 +65,7 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
     # Columns: one entry for each operation.
     sets: Sequence[Replicas] = LATER
     slots: Sequence[int] = LATER
-    rkeys: Sequence[bytes] = ()
+    row_keys: Sequence[bytes] = ()
     records: Sequence[bytes] = LATER
     sinks: Sequence[Sink] = LATER
     indexes: Sequence[int] = LATER
@@ -116,8 +116,8 @@ class BatchRequest(Struct, Request, Generic[B], eq=False):
         return self.batch.id
 
     @property
-    def rkeys(self) -> Sequence[bytes]:
-        return [self.batch.rkeys[position] for position in self.positions]
+    def row_keys(self) -> Sequence[bytes]:
+        return [self.batch.row_keys[position] for position in self.positions]
 
     @property
     def is_awaited(self) -> bool:

@@ -21,7 +21,7 @@ class Chunk(msgspec.Struct, array_like=True, frozen=True):
     """Writes of one batch. Parallel lists are encoded and decoded without a Python loop."""
 
     slots: list[int]
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     bases: list[bytes]  # the digest of the state that a record was made from: a replica in this state need not merge
     records: list[bytes]  # if the base has one byte more, a delta (core/data/collections/deltas.py)
 
@@ -30,7 +30,7 @@ class _Names(msgspec.Struct, array_like=True):
     """The first columns of a chunk."""
 
     slots: msgspec.Raw
-    rkeys: list[bytes]
+    row_keys: list[bytes]
 
 
 _names_decoder = msgspec.msgpack.Decoder(_Names)
@@ -39,41 +39,41 @@ _chunk_decoder = msgspec.msgpack.Decoder(Chunk)
 
 
 def encode_chunk(
-    slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+    slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
 ) -> bytes:
     """Encodes a chunk from its columns, which have the same length."""
-    return _chunk_encoder.encode((slots, rkeys, bases, records))
+    return _chunk_encoder.encode((slots, row_keys, bases, records))
 
 
 def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
     """Encodes a chunk from one or more rows (slot, row key, base, record). A record made from its base becomes a delta, and one
     at an `offered` position a stub."""
-    slots, rkeys, bases, records = zip(*rows, strict=True)
+    slots, row_keys, bases, records = zip(*rows, strict=True)
     if not offered and {bytes}.issuperset(map(type, records)):
-        return encode_chunk(slots, rkeys, bases, records)
+        return encode_chunk(slots, row_keys, bases, records)
     sent = [
         (OFFERED, stub(record)) if position in offered else as_sent(base, record)
         for position, (base, record) in enumerate(zip(bases, records, strict=True))
     ]
-    return encode_chunk(slots, rkeys, [base for base, _ in sent], [record for _, record in sent])
+    return encode_chunk(slots, row_keys, [base for base, _ in sent], [record for _, record in sent])
 
 
 def encode_offers(rows: Sequence[Row]) -> bytes:
     """Like encode_rows(), for peers whose states are unknown: a large record is replaced by a stub, and all have to merge."""
-    slots, rkeys, bases, records = zip(*rows, strict=True)
+    slots, row_keys, bases, records = zip(*rows, strict=True)
     sent = [encoded_or_stub(record) for record in records]
     # An owner merges the record of a linearizable key, since it may have to keep a late write (V10).
     offered_bases = [
         OFFERED if is_stub(record) else UNKNOWN if is_linearizable(record) else base or UNKNOWN
         for base, record in zip(bases, sent, strict=True)
     ]
-    return encode_chunk(slots, rkeys, offered_bases, sent)
+    return encode_chunk(slots, row_keys, offered_bases, sent)
 
 
 def decode_chunk(chunk: bytes) -> Chunk:
     """The columns of a chunk. Raises msgspec.DecodeError if the bytes are no chunk."""
     columns = _chunk_decoder.decode(chunk)
-    if not len(columns.slots) == len(columns.rkeys) == len(columns.bases) == len(columns.records):
+    if not len(columns.slots) == len(columns.row_keys) == len(columns.bases) == len(columns.records):
         raise msgspec.ValidationError("columns of a chunk differ in length")
     return columns
 
@@ -83,6 +83,6 @@ def has_several_rows(chunk: bytes) -> bool:
     return chunk[1] > 0x91
 
 
-def rkeys_in(chunk: bytes) -> list[bytes]:
+def row_keys_in(chunk: bytes) -> list[bytes]:
     """Without a copy of its records."""
-    return _names_decoder.decode(chunk).rkeys
+    return _names_decoder.decode(chunk).row_keys

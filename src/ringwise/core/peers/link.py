@@ -57,7 +57,7 @@ class Request:
         return self.id
 
     @property
-    def rkeys(self) -> Sequence[bytes]:
+    def row_keys(self) -> Sequence[bytes]:
         """The keys for which the order of requests matters."""
         return ()
 

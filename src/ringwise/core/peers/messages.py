@@ -169,7 +169,7 @@ class Read(_Request, frozen=True, tag=4):
 
     synced: bool  # answer only with durable states: in sync mode `batch` (R3), and of linearizable keys (R7)
     slots: list[int]
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     digests: list[bytes]
     background: bool = False  # no client waits for it
 
@@ -354,7 +354,7 @@ class DigestsReply(Answer, frozen=True, tag=13):
     """All rows below `end`, in no order, and their digests in one string."""
 
     end: int
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     digests: bytes
     refused: int
     records: list[bytes] = []  # if they were asked for: one for each row; b"" for one that has to be read by itself
@@ -364,12 +364,12 @@ class DigestsReply(Answer, frozen=True, tag=13):
     @property
     def whole(self) -> bool:
         """Whether there is a digest for every row."""
-        return len(self.digests) == DIGEST_BYTES * len(self.rkeys)
+        return len(self.digests) == DIGEST_BYTES * len(self.row_keys)
 
     def by_row(self) -> dict[bytes, bytes]:
         """Digests by row key."""
         at = range(0, len(self.digests), DIGEST_BYTES)
-        return {rkey: self.digests[i : i + DIGEST_BYTES] for rkey, i in zip(self.rkeys, at, strict=True)}
+        return {row_key: self.digests[i : i + DIGEST_BYTES] for row_key, i in zip(self.row_keys, at, strict=True)}
 
 
 class GetRows(_Request, frozen=True, tag=260):
@@ -498,7 +498,7 @@ class ReadyProbe(_Message, frozen=True, tag=51):
 class CheckTombstones(_Request, frozen=True, tag=15):
     """Asks an owner which of these tombstones it has on disk in the same state, or has no record for (V8)."""
 
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     digests: bytes  # of their records, in one string
     members: list[bytes | None] = []  # for each row: None, or the removed member if the collection itself lives
 
@@ -540,7 +540,7 @@ class DropTombstones(_Request, frozen=True, tag=19):
     """Asks an owner to remove these records, if they are still the same (V8)."""
 
     stamp: int  # of the quiescence: receivers refuse frames from before it
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     digests: bytes
     members: list[bytes | None] = []
 
@@ -555,7 +555,7 @@ class Fetch(_Request, frozen=True, tag=21):
     """Asks for the parts of a large collection that the asking node lacks, from byte `start` (core/transfer/catch_up.py)."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     asked: bytes  # describes what it has (core/data/collections/collection_sync.py)
     start: int
 
@@ -572,7 +572,7 @@ class StagePart(_Request, frozen=True, tag=85):
     """The next part of a large copy, for an owner of its target (V11)."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     actor: bytes  # of its versions. It names the copy
     role: str
     number: int
@@ -583,7 +583,7 @@ class AmendStaged(_Request, frozen=True, tag=230):
     """The next part of a large copy that is made from an earlier one. An owner without that refuses with LACKING."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     actor: bytes  # of its new versions. It names the copy
     earlier: bytes  # the actor that names the earlier copy
     number: int
@@ -594,7 +594,7 @@ class FindStaged(_Request, frozen=True, tag=86):
     """Asks whether an owner has the state that a stub stands for, or its body. If not, it refuses with LACKING."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     stub: bytes
 
 
@@ -631,7 +631,7 @@ class Vouch(_Message, frozen=True, tag=90):
 
     id: int
     slot: int
-    rkey: bytes
+    row_key: bytes
     written: bytes  # the checksum; b"": it only renews, and needs no answer
 
 
@@ -671,7 +671,7 @@ class PrepareStep(_AboutStep, frozen=True, tag=93):
     """Asks for a promise, and compares records of the group (R12). With NO_BALLOT it only looks, and gets no promise."""
 
     settled: bytes  # the greatest that the sender knows
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     checksums: list[bytes]
     only_reads: bool  # no changes will follow. An owner whose log has failed may answer, too
     is_synced: bool = False  # the steps are linearizable (R7)
@@ -721,7 +721,7 @@ class StepQuestions(_Message, frozen=True, tag=98):
 class BulkGroup(msgspec.Struct, array_like=True, gc=False):
     name: bytes
     slot: int
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     checksums: list[bytes]
     intent: bytes | None  # None: the group is only checked. b"": it gets only a promise
 
@@ -771,7 +771,7 @@ class Line(NamedTuple):
     """The blocked commands of one node that wait for one key (core/updates/waiters.py)."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     role: str  # the content type of the collection
     ticket: int  # of the first: the stamp of its arrival
     length: int
@@ -944,12 +944,12 @@ class Watch(_Message, frozen=True, tag=125):
     number: int  # from 1 on, in each session
     watch: int  # the number that the reports on these keys will have
     wall_ms: int
-    rkeys: list[bytes]
+    row_keys: list[bytes]
     prefixes: dict[int, list[bytes]] | None = None  # by bucket. They replace the earlier ones
 
 
 class KeyChange(NamedTuple):
-    rkey: bytes
+    row_key: bytes
     watch: int
     checksum: (
         bytes  # of the new record; empty if the key has expired, or is no longer watched. For `OF_EXPIRY`, its time

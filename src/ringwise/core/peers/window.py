@@ -62,9 +62,9 @@ class Window:
         milliseconds, so a small request must not meet one on each of its ways."""
         return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
 
-    def has_keys(self, rkeys: Sequence[bytes]) -> bool:
+    def has_keys(self, row_keys: Sequence[bytes]) -> bool:
         """Whether a request for one of these keys waits."""
-        return not self._keys.keys().isdisjoint(rkeys)
+        return not self._keys.keys().isdisjoint(row_keys)
 
     def has_request(self, last_id: int) -> bool:
         """Whether a request with an id up to this one waits."""
@@ -72,7 +72,7 @@ class Window:
 
     def enqueue(self, request: Request, frame: Frame) -> None:
         self._queue[request.id] = request, frame
-        self._keys.update(dict.fromkeys(request.rkeys, request.id))
+        self._keys.update(dict.fromkeys(request.row_keys, request.id))
         self.queued_bytes += len(frame)
 
     def dequeue(self) -> tuple[Request, Frame]:
@@ -99,8 +99,8 @@ class Window:
 
     def _remove(self, request_id: int) -> tuple[Request, Frame]:
         request, frame = self._queue.pop(request_id)
-        for rkey in request.rkeys:
-            if self._keys.get(rkey) == request_id:
-                del self._keys[rkey]
+        for row_key in request.row_keys:
+            if self._keys.get(row_key) == request_id:
+                del self._keys[row_key]
         self.queued_bytes -= len(frame)
         return request, frame

@@ -46,7 +46,7 @@ class CopySearch(NodeProtocol):
         """Waits until the next page may be searched."""
         raise NotImplementedError
 
-    def _is_left(self, rkey: bytes) -> bool:
+    def _is_left(self, row_key: bytes) -> bool:
         """Whether the owners have to be asked about this copy."""
         raise NotImplementedError
 
@@ -54,11 +54,11 @@ class CopySearch(NodeProtocol):
         """The owners to ask; none if one that is needed is down."""
         raise NotImplementedError
 
-    def _is_same(self, owner: NodeId, rkey: bytes) -> None:
+    def _is_same(self, owner: NodeId, row_key: bytes) -> None:
         """An owner has the same record."""
         raise NotImplementedError
 
-    def _differs(self, rkey: bytes, theirs: bytes) -> None:
+    def _differs(self, row_key: bytes, theirs: bytes) -> None:
         """An owner has another record, or none."""
         raise NotImplementedError
 
@@ -81,7 +81,7 @@ class CopySearch(NodeProtocol):
             while keys:
                 began_ms = self._now.now_ms
                 rows, upto = self._next_page(keys, failures)
-                if not (copies := {rkey: digest for rkey, digest in rows if self._is_left(rkey)}):
+                if not (copies := {row_key: digest for row_key, digest in rows if self._is_left(row_key)}):
                     self._end_page()
                     keys = keys.behind(upto)
                     self._job.pause()
@@ -114,19 +114,19 @@ class CopySearch(NodeProtocol):
     def _ask_owners(self, digests: dict[bytes, bytes]) -> bool:
         """Asks all owners at once. Returns whether there are some, and each has answered for all its keys."""
         by_owner: dict[tuple[NodeId, bytes], list[bytes]] = {}  # and by bucket: a frame has rows of one
-        for rkey in digests:
-            for owner in self._owners(self._topology.sets[self._topology.owner_set[slot_of_row(rkey)]]):
-                by_owner.setdefault((owner, rkey[:BUCKET_BYTES]), []).append(rkey)
+        for row_key in digests:
+            for owner in self._owners(self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]]):
+                by_owner.setdefault((owner, row_key[:BUCKET_BYTES]), []).append(row_key)
         is_complete = bool(by_owner)
         try:
             with ExitStack() as questions:
                 answers = []
-                for (owner, _), rkeys in by_owner.items():
+                for (owner, _), row_keys in by_owner.items():
                     remote = Remote(self._job, owner, self._config.request_timeout_ms, partial(self._check_up, owner))
                     questions.enter_context(closing(remote))
-                    answers.append((owner, rkeys, remote.read(rkeys, [digests[rkey] for rkey in rkeys])))
-                for owner, rkeys, parts in answers:
-                    is_complete &= self._take_answer(owner, rkeys, parts)
+                    answers.append((owner, row_keys, remote.read(row_keys, [digests[row_key] for row_key in row_keys])))
+                for owner, row_keys, parts in answers:
+                    is_complete &= self._take_answer(owner, row_keys, parts)
         except RemoteFailed:
             return False
         return is_complete
@@ -135,14 +135,14 @@ class CopySearch(NodeProtocol):
         if not self._peers.is_up(owner):
             raise PeerDown
 
-    def _take_answer(self, owner: NodeId, rkeys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
+    def _take_answer(self, owner: NodeId, row_keys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
         """Returns whether the owner has refused no key."""
-        same, is_complete = dict(enumerate(rkeys)), True
+        same, is_complete = dict(enumerate(row_keys)), True
         for at, theirs in chain.from_iterable(part.items() for part in parts):
             same.pop(at, None)
             is_complete &= theirs is not None
             if theirs is not None:
-                self._differs(rkeys[at], theirs)
-        for rkey in same.values():
-            self._is_same(owner, rkey)
+                self._differs(row_keys[at], theirs)
+        for row_key in same.values():
+            self._is_same(owner, row_key)
         return is_complete

@@ -85,8 +85,8 @@ class GivenUpSlots(CopySearch):
         self._had_by.clear()
         self._brought.clear()
 
-    def _is_left(self, rkey: bytes) -> bool:
-        return rkey not in self._brought or bool(self._hints.hints_of(rkey))
+    def _is_left(self, row_key: bytes) -> bool:
+        return row_key not in self._brought or bool(self._hints.hints_of(row_key))
 
     def _others(self, replicas: Replicas) -> list[NodeId]:
         """The owners that need the records of this node."""
@@ -103,35 +103,37 @@ class GivenUpSlots(CopySearch):
         self._conditions.set("slots_wait", text)
         return []
 
-    def _is_same(self, owner: NodeId, rkey: bytes) -> None:
-        had_by = self._had_by.setdefault(rkey, set())
+    def _is_same(self, owner: NodeId, row_key: bytes) -> None:
+        had_by = self._had_by.setdefault(row_key, set())
         had_by.add(owner)
-        if had_by.issuperset(self._others(self._topology.sets[self._topology.owner_set[slot_of_row(rkey)]])):
-            self._brought.add(rkey)
+        if had_by.issuperset(self._others(self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]])):
+            self._brought.add(row_key)
 
-    def _differs(self, rkey: bytes, theirs: bytes) -> None:
-        if rkey in self._brought:
+    def _differs(self, row_key: bytes, theirs: bytes) -> None:
+        if row_key in self._brought:
             return  # there is still a hint
-        slot = slot_of_row(rkey)
-        own = self._store.find(slot, rkey)
+        slot = slot_of_row(row_key)
+        own = self._store.find(slot, row_key)
         if own is None:  # if that fails, the search asks again
-            self._loader.load(slot, rkey, partial(self._has_loaded, self._job.purpose, rkey, theirs), lambda _: None)
+            self._loader.load(
+                slot, row_key, partial(self._has_loaded, self._job.purpose, row_key, theirs), lambda _: None
+            )
         elif needs_conversion(own) or needs_conversion(theirs):  # a merge may refuse such a state
             self._settle(
-                rkey, Then(partial(self._has_settled, self._job.purpose, rkey))
+                row_key, Then(partial(self._has_settled, self._job.purpose, row_key))
             )  # if it fails, the search asks again
         else:
-            self._hints.offer(rkey)
-            self._brought.add(rkey)
+            self._hints.offer(row_key)
+            self._brought.add(row_key)
 
-    def _has_loaded(self, search: object, rkey: bytes, theirs: bytes) -> None:
+    def _has_loaded(self, search: object, row_key: bytes, theirs: bytes) -> None:
         """At once, because a small cache would have lost the record before the search asks again."""
-        if search == self._job.purpose and rkey[:BUCKET_BYTES] in self._live:
-            self._differs(rkey, theirs)
+        if search == self._job.purpose and row_key[:BUCKET_BYTES] in self._live:
+            self._differs(row_key, theirs)
 
-    def _has_settled(self, search: object, rkey: bytes, _state: bytes) -> None:
+    def _has_settled(self, search: object, row_key: bytes, _state: bytes) -> None:
         if search == self._job.purpose:
-            self._brought.add(rkey)
+            self._brought.add(row_key)
 
     def _unreadable(self) -> bool:
         self._conditions.set(

@@ -178,12 +178,12 @@ class Rebalancing(NodeProtocol):
         The copy would count as a vote that the earlier owner may never have given. So the handover of the write comes first,
         in which the other owners decide, if enough are left.
         """
-        rkey = written_row(late_write)
-        slot = slot_of_row(rkey)
+        row_key = written_row(late_write)
+        slot = slot_of_row(row_key)
         replicas = self._topology.sets[self._topology.owner_set[slot]]
         if replicas.filling != self._peers.me or not replicas.is_majority(replicas.writers):
             return False
-        record = self._store.find(slot, rkey)
+        record = self._store.find(slot, row_key)
         return record is None or conversion.is_tentative(record)
 
     def _stays(self, document: Document) -> bool:

@@ -198,20 +198,20 @@ class SurplusCopies(CopySearch):
     def _are_slots_copied(self) -> bool:
         return any(each.filling is not None and self._peers.is_up(each.filling) for each in self._topology.sets)
 
-    def _is_left(self, rkey: bytes) -> bool:
-        return not self._hints.hints_of(rkey)
+    def _is_left(self, row_key: bytes) -> bool:
+        return not self._hints.hints_of(row_key)
 
     def _owners(self, replicas: Replicas) -> list[NodeId]:
         return self._peers.up(replicas.serving)[:1]
 
-    def _is_same(self, owner: NodeId, rkey: bytes) -> None:
-        if not self._topology.stores(self._peers.me, slot_of_row(rkey)):
-            self._hints.note_unneeded(rkey)
+    def _is_same(self, owner: NodeId, row_key: bytes) -> None:
+        if not self._topology.stores(self._peers.me, slot_of_row(row_key)):
+            self._hints.note_unneeded(row_key)
             self._has_found = True
 
-    def _differs(self, rkey: bytes, theirs: bytes) -> None:
-        if not self._topology.stores(self._peers.me, slot_of_row(rkey)):
-            self._hints.offer(rkey)
+    def _differs(self, row_key: bytes, theirs: bytes) -> None:
+        if not self._topology.stores(self._peers.me, slot_of_row(row_key)):
+            self._hints.offer(row_key)
 
     def _unreadable(self) -> bool:
         self._conditions.set(

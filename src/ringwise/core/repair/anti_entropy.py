@@ -113,9 +113,9 @@ class Round(NodeProtocol):
         """Evicts a cached key that a quorum of owners lacks. They may have evicted a later write, and lost its hint (S7)."""
         lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
         if self._topology.may_be_alone(key.slot, lacking):
-            record = self._store.find(key.slot, key.rkey)
+            record = self._store.find(key.slot, key.row_key)
             if record and record[:DIGEST_BYTES] == key.local and not is_linearizable(record):
-                self._repair.eviction.evict(key.slot, key.rkey, record)
+                self._repair.eviction.evict(key.slot, key.row_key, record)
 
 
 class PeerRepair(NodeProtocol):

@@ -33,7 +33,7 @@ class DifferingKey(NamedTuple):
     """A key whose records differ. A digest is the checksum of a record, or b"" if there is none."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     local: bytes  # digest
     remote: bytes  # digest
     seen_ms: float
@@ -105,9 +105,11 @@ class Comparison(NodeProtocol):
         page = self.remote.page(start, upto, limit, wanted, caches=caches)
         own, theirs, upto = dict(rows or ()), page.by_row(), min(upto, page.end)
         differing = []
-        for rkey in sorted({rkey for rkey, _ in own.items() ^ theirs.items()}):
-            key = DifferingKey(slot_of_row(rkey), rkey, own.get(rkey, b""), theirs.get(rkey, b""), self._now.now_ms)
-            is_listed = start <= position_of(key.slot, key_of(rkey)) < upto
-            if is_listed and key.local != key.remote and rkey[:BUCKET_BYTES] in self._live:
+        for row_key in sorted({row_key for row_key, _ in own.items() ^ theirs.items()}):
+            key = DifferingKey(
+                slot_of_row(row_key), row_key, own.get(row_key, b""), theirs.get(row_key, b""), self._now.now_ms
+            )
+            is_listed = start <= position_of(key.slot, key_of(row_key)) < upto
+            if is_listed and key.local != key.remote and row_key[:BUCKET_BYTES] in self._live:
                 differing.append(key)
         return Finding(upto, len(theirs), differing, left_out=(Reason.UNREADABLE, keys.slots) if rows is None else None)

@@ -254,16 +254,16 @@ class Donor(NodeProtocol):
                 self._differing, self._failed = deque(self._failed), []
             asked_ms = sync.wait_for_room()
             batch = sync.next_batch(self._differing)
-            failed = {each.rkey for each in sync.fetch(batch) if each.state is None}
+            failed = {each.row_key for each in sync.fetch(batch) if each.state is None}
             sync.remote.check()  # A full disk may get room again (S3), so this try does not count.
             self._context.pace.pay(len(batch), asked_ms)
             for key in batch:
                 self._differing.popleft()
-                tries = self._tries.pop(key.rkey, 0)
-                if key.rkey in failed and tries < TRIES_MAX:
-                    self._tries[key.rkey] = tries + 1
+                tries = self._tries.pop(key.row_key, 0)
+                if key.row_key in failed and tries < TRIES_MAX:
+                    self._tries[key.row_key] = tries + 1
                     self._failed.append(key)
-                elif key.rkey in failed:
+                elif key.row_key in failed:
                     self._report_unreadable()
 
     def _skip(self) -> None:

@@ -174,11 +174,11 @@ class HashResponder(NodeProtocol):
         if page is None or refusal:
             reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
         else:
-            rkeys, records = list(map(itemgetter(0), page)), list(map(itemgetter(1), page))
+            row_keys, records = list(map(itemgetter(0), page)), list(map(itemgetter(1), page))
             digests = b"".join(map(itemgetter(slice(DIGEST_BYTES)), records))
             if not (question.records and are_plain(records)):
                 records = list(map(_to_send, records)) if question.records else []
-            reply = DigestsReply(question.id, end, rkeys, digests, 0, records, self._shared.requests)
+            reply = DigestsReply(question.id, end, row_keys, digests, 0, records, self._shared.requests)
         self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 
     def roots(self, first: int, last: int) -> list[int]:

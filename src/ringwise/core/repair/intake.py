@@ -41,7 +41,7 @@ _prefix_of: Callable[[bytes], bytes] = itemgetter(slice(BUCKET_BYTES))
 
 
 class Merged(NamedTuple):
-    rkey: bytes
+    row_key: bytes
     theirs: bytes  # the peer's record, or its stub
     state: (
         bytes | None
@@ -72,46 +72,48 @@ class Intake(NodeProtocol):
     def store_page(self, page: dict[bytes, bytes], old: float) -> list[bytes]:
         """Takes the intact records of a page whose stamps are below `old`. Returns the row keys for which that has failed."""
         others: list[bytes] = []
-        for rkeys in self._batches(page):
-            records = list(map(page.__getitem__, rkeys))
+        for row_keys in self._batches(page):
+            records = list(map(page.__getitem__, row_keys))
             if not (are_plain(records) and greatest_stamp(records) < min(old, self._clock.last + 1)):
                 stamps = list(map(versions.max_stamp, records))
                 for stamp in sorted(filter(self._clock.last.__lt__, stamps)):
                     self._clock.follow(stamp, self._now.wall_ms)
-                settled = [rkey for rkey, stamp in zip(rkeys, stamps, strict=True) if stamp < old]
-                rkeys.clear()
-                for rkey in settled:
-                    (rkeys if _is_simple(page[rkey]) else others).append(rkey)
-                records = list(map(page.__getitem__, rkeys))
-            if rkeys:
-                slots = [slot for _, some in groupby(rkeys, _prefix_of) for slot in slots_of_rows(list(some))]
-                others += self._store_rows(Chunk(slots, rkeys, [b""] * len(rkeys), records))
-        return [each.rkey for each in self.merge({rkey: page[rkey] for rkey in others}) if each.state is None]
+                settled = [row_key for row_key, stamp in zip(row_keys, stamps, strict=True) if stamp < old]
+                row_keys.clear()
+                for row_key in settled:
+                    (row_keys if _is_simple(page[row_key]) else others).append(row_key)
+                records = list(map(page.__getitem__, row_keys))
+            if row_keys:
+                slots = [slot for _, some in groupby(row_keys, _prefix_of) for slot in slots_of_rows(list(some))]
+                others += self._store_rows(Chunk(slots, row_keys, [b""] * len(row_keys), records))
+        return [
+            each.row_key for each in self.merge({row_key: page[row_key] for row_key in others}) if each.state is None
+        ]
 
     def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
         """Returns the wanted row keys by their incarnations, because a chunk of the log has only one."""
         batches: dict[bytes, list[bytes]] = {}
-        for prefix, rkeys in groupby(page, _prefix_of):
+        for prefix, row_keys in groupby(page, _prefix_of):
             if prefix in self._live and not is_memory_row(prefix):  # S7: owners evict different keys
-                batches.setdefault(prefix, []).extend(rkeys)
+                batches.setdefault(prefix, []).extend(row_keys)
         return list(batches.values())
 
     def _store_rows(self, rows: Chunk) -> list[bytes]:
         """Offers a batch of simple rows to the store, and returns the row keys of those that it does not take."""
         if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
             self._shared.synced_log.note()
-        if self._store.find(rows.slots[0], rows.rkeys[0]):  # then it probably has most of these keys
+        if self._store.find(rows.slots[0], rows.row_keys[0]):  # then it probably has most of these keys
             self._note_bases(rows)
-        encoded = encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records)
+        encoded = encode_chunk(rows.slots, rows.row_keys, rows.bases, rows.records)
         refused = self._shared.incoming.store_successors(rows, encoded, only_absent=not any(rows.bases))
         size_bytes = sum(map(len, rows.records)) - sum(len(rows.records[at]) for at in refused)
-        self._note_gain(len(rows.rkeys) - len(refused), size_bytes)
-        return [rows.rkeys[at] for at in refused]
+        self._note_gain(len(rows.row_keys) - len(refused), size_bytes)
+        return [rows.row_keys[at] for at in refused]
 
     def _note_bases(self, rows: Chunk) -> None:
         """Lets the store replace each own record whose join with the peer's is just the peer's."""
         for at, (local, record) in enumerate(
-            zip(map(self._store.find, rows.slots, rows.rkeys), rows.records, strict=True)
+            zip(map(self._store.find, rows.slots, rows.row_keys), rows.records, strict=True)
         ):
             is_ordinary = local and _is_simple(local) and not (is_linearizable(local) or is_linearizable(record))
             if local and is_ordinary and local != record and versions.merge(local, record) == record:
@@ -122,24 +124,24 @@ class Intake(NodeProtocol):
         """Joins each record with this node's own. Those that wait for the disk or the peer do so side by side."""
         merged: list[Merged] = []
 
-        def merge_one(rkey: bytes) -> None:
+        def merge_one(row_key: bytes) -> None:
             try:
-                state = self._join(slot_of_row(rkey), rkey, records[rkey])
+                state = self._join(slot_of_row(row_key), row_key, records[row_key])
             except (Failure, PageUnreadable):  # the store reports the damage, and the caller the key
                 state = None
-            if rkey[:BUCKET_BYTES] in self._live:
-                merged.append(Merged(rkey, records[rkey], state))
+            if row_key[:BUCKET_BYTES] in self._live:
+                merged.append(Merged(row_key, records[row_key], state))
 
         stubs = dict.fromkeys(compress(records, map(is_stub, records.values())))
-        self._job.for_each(merge_one, [rkey for rkey in records if rkey not in stubs], LOADS_MAX)
+        self._job.for_each(merge_one, [row_key for row_key in records if row_key not in stubs], LOADS_MAX)
         self._job.for_each(merge_one, stubs, TRANSFERS_MAX)  # the peer refuses to prepare many more
         return merged
 
-    def _join(self, slot: int, rkey: bytes, record: bytes) -> bytes | None:
+    def _join(self, slot: int, row_key: bytes, record: bytes) -> bytes | None:
         if not (is_stub(record) or is_intact(record)):
             return None
-        while (may_store := self._may_store(rkey)) and (local := self._store.find(slot, rkey)) is None:
-            self._loader.wait_for(slot, rkey)
+        while (may_store := self._may_store(row_key)) and (local := self._store.find(slot, row_key)) is None:
+            self._loader.wait_for(slot, row_key)
         if not may_store or local is None:
             return None
         self.joins += bool(local)
@@ -147,26 +149,26 @@ class Intake(NodeProtocol):
         if is_head(record) and not local:
             state = decode_head(record, lambda *_: Snapshot())
             self._clock.follow(versions.max_stamp(state), self._now.wall_ms)
-            log_as_head = partial(self._journal.store, chunk=encode_chunk([slot], [rkey], [b""], [record]))
-            self._shared.incoming.store(slot, rkey, b"", state, successor, log_as_head)
+            log_as_head = partial(self._journal.store, chunk=encode_chunk([slot], [row_key], [b""], [record]))
+            self._shared.incoming.store(slot, row_key, b"", state, successor, log_as_head)
         elif isinstance(record, Indexed) and local[CHECKSUM] in (b"", record[CHECKSUM]):
             self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
-            state = local or self._shared.incoming.store(slot, rkey, b"", record, successor)
+            state = local or self._shared.incoming.store(slot, row_key, b"", record, successor)
         elif is_stub(record) or is_head(record) or isinstance(record, Indexed):
-            state = wait(partial(self._catch_up.bring, self._peer, slot, rkey))
-        elif self._catch_up.is_long_join(rkey, local, record):
-            state = wait(partial(self._catch_up.join, slot, rkey, record))
+            state = wait(partial(self._catch_up.bring, self._peer, slot, row_key))
+        elif self._catch_up.is_long_join(row_key, local, record):
+            state = wait(partial(self._catch_up.join, slot, row_key, record))
         else:
             self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
             merge = versions.copy_merge if self.is_new_owner else versions.merge
-            state = self._shared.incoming.store(slot, rkey, local, record, merge)
+            state = self._shared.incoming.store(slot, row_key, local, record, merge)
         if state is not None and state != local:
             self._note_gain(1, size_of(state))
         return state
 
-    def _may_store(self, rkey: bytes) -> bool:
+    def _may_store(self, row_key: bytes) -> bool:
         is_wanted = self._cancellations == self._job.cancellations
-        return is_wanted and not self._store.failed and rkey[:BUCKET_BYTES] in self._live
+        return is_wanted and not self._store.failed and row_key[:BUCKET_BYTES] in self._live
 
     def _note_gain(self, keys: int, size_bytes: int) -> None:
         self.gained += keys

@@ -55,12 +55,12 @@ class KeyExchange(NodeProtocol):
         return len(self._differing) + len(self.batch)
 
     def add(self, key: DifferingKey) -> None:
-        if is_memory_row(key.rkey) and not (key.local and key.remote):
+        if is_memory_row(key.row_key) and not (key.local and key.remote):
             return  # S7: owners evict different keys
         self._tally.differing += 1
         if key.remote == UNREADABLE:  # the peer may answer from its cache, and leave its disk as it is
             self._leave_out(Reason.UNREADABLE, [key.slot])
-        self._room_of_key = max(self._room_of_key if self._differing else 1, 1 + extra_room_of(key.rkey))
+        self._room_of_key = max(self._room_of_key if self._differing else 1, 1 + extra_room_of(key.row_key))
         self._differing.append(key)
 
     def run(self, to_the_end: bool = False) -> None:
@@ -80,7 +80,7 @@ class KeyExchange(NodeProtocol):
                 self.batch = []
 
     def _is_unchanged(self, key: DifferingKey) -> bool:
-        record = self._store.find(key.slot, key.rkey)
+        record = self._store.find(key.slot, key.row_key)
         if record is not None and key.local == UNREADABLE:  # it may be only in the cache
             self._leave_out(Reason.UNREADABLE, [key.slot])
         return record is None or record[CHECKSUM] == key.local
@@ -88,18 +88,18 @@ class KeyExchange(NodeProtocol):
     def _exchange(self) -> None:
         rows: list[Row] = []
         size = 0
-        for rkey, theirs, state in self._sync.fetch(self.batch, only_unchanged=True):
-            slot = slot_of_row(rkey)
+        for row_key, theirs, state in self._sync.fetch(self.batch, only_unchanged=True):
+            slot = slot_of_row(row_key)
             if state is None:
                 self._leave_out(Reason.UNREADABLE, [slot])
             elif conversion.is_refused(theirs, state):
-                self._convert(rkey)
+                self._convert(row_key)
                 self._leave_out(Reason.STILL_DIFFERS, [slot])
             elif state[CHECKSUM] != theirs[CHECKSUM]:
                 if rows and size + size_of(state) > self._config.frame_bytes_max:  # B3
                     self._send(rows)
                     rows, size = [], 0
-                rows.append((slot, rkey, theirs[CHECKSUM], state))
+                rows.append((slot, row_key, theirs[CHECKSUM], state))
                 size += size_of(state)
         if rows:
             self._send(rows)

@@ -56,9 +56,9 @@ GROUPS = ALL_SLOTS // GROUP_SLOTS
 HASH_SHIFT = 64 - LEAF_BITS  # of the 64 bits that begin with hash48
 
 
-def term(rkey: bytes, digest: bytes) -> int:
+def term(row_key: bytes, digest: bytes) -> int:
     """The part of a leaf's hash that comes from one key: 0 without a record, whose digest is b""."""
-    return xxh3_64_intdigest(rkey + digest) if digest else 0
+    return xxh3_64_intdigest(row_key + digest) if digest else 0
 
 
 def leaf_of(slot: int, key: bytes) -> int:
@@ -235,9 +235,9 @@ class MerkleTree:
         self.roots = _no_roots()  # of all of them; changed in place
         self.ready = bytearray(ALL_SLOTS)  # by slot
 
-    def apply(self, slot: int, rkey: bytes, old: bytes, new: bytes) -> None:
+    def apply(self, slot: int, row_key: bytes, old: bytes, new: bytes) -> None:
         """A record with digest `new` has replaced one with digest `old`. The digest of no record is b""."""
-        self.add(rkey[:BUCKET_BYTES], leaf_of(slot, key_of(rkey)), term(rkey, old) ^ term(rkey, new))
+        self.add(row_key[:BUCKET_BYTES], leaf_of(slot, key_of(row_key)), term(row_key, old) ^ term(row_key, new))
 
     def add(self, prefix: bytes, leaf: int, terms: int) -> None:
         """Adds terms to a leaf of a bucket, or removes them."""

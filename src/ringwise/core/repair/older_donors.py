@@ -28,8 +28,11 @@ def ask_older_donor(
     keys = keys.behind(position_in(start.ljust(_POSITION_KEY_BYTES, b"\0")))
     page = remote.page(keys.start, keys.end, rows_max, keys.wanted, records=True, bytes_max=bytes_max)
     digests = page.by_row()
-    records = dict(zip(page.rkeys, page.records, strict=False))
-    rows = sorted((storage_key(slot_of_row(rkey), rkey), records.get(rkey) or digests[rkey]) for rkey in page.rkeys)
+    records = dict(zip(page.row_keys, page.records, strict=False))
+    rows = sorted(
+        (storage_key(slot_of_row(row_key), row_key), records.get(row_key) or digests[row_key])
+        for row_key in page.row_keys
+    )
     batch = RowBatch([key for key, _ in rows], [record for _, record in rows])
     is_last = page.end >> POSITION_BITS > slots[-1]
     return batch, b"" if is_last else first_storage_key(_NO_BUCKET, page.end), page.requests

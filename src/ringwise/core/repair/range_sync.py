@@ -162,7 +162,7 @@ class RangeSync(NodeProtocol):
                 page, own = self._copy_old_records(keys, old)
             finally:
                 self.is_copying = False
-            gained, listed = self._intake.gained - gained, len(page.rkeys)
+            gained, listed = self._intake.gained - gained, len(page.row_keys)
             self._pace.pay(gained, asked_ms, sum(map(len, page.records)))
             self._lacks_most, self._has_paid = gained > NEARLY_ALL * listed, _pays(gained, page.records)
             if not self._has_paid:
@@ -184,7 +184,7 @@ class RangeSync(NodeProtocol):
             if rows := dict(islice(rows.items(), count, None)):
                 self.remote.pause()
         large = self._keys_of(
-            page, [rkey for rkey in _unsent(page, theirs) if not (rkey in own or is_memory_row(rkey))]
+            page, [row_key for row_key in _unsent(page, theirs) if not (row_key in own or is_memory_row(row_key))]
         )
         while batch := self.next_batch(large):
             asked_ms = self.wait_for_room()
@@ -199,7 +199,7 @@ class RangeSync(NodeProtocol):
         rows, _ = self._job.list_rows(
             partial(self._store.read_range, keys.start, keys.end, limit, keys.wanted, bytes_max)
         )
-        return {rkey: record for rkey, record in rows or () if not is_memory_row(rkey)}
+        return {row_key: record for row_key, record in rows or () if not is_memory_row(row_key)}
 
     def _as_far_as_readable(self, sync: Callable[[Range], Iterator[Finding]], ranges: list[Range]) -> Iterator[Finding]:
         """Leaves out the rest of each range that the peer cannot list at present."""
@@ -251,20 +251,20 @@ class RangeSync(NodeProtocol):
         limit = min(limit, self._page_keys)
         page = self.remote.page(keys.start, keys.end, limit, keys.wanted, records=True, bytes_max=self._page_bytes)
         self._pace.note_requests(self._peer, page.requests)
-        if len(page.records) != len(page.rkeys):
+        if len(page.records) != len(page.row_keys):
             return page, {}
-        rows = zip(page.rkeys, page.records, strict=True)
+        rows = zip(page.row_keys, page.records, strict=True)
         if are_plain(page.records) and have_own_checksums(page.records):
             return page, dict(rows)
-        return page, {rkey: record for rkey, record in rows if record and is_intact(record)}
+        return page, {row_key: record for row_key, record in rows if record and is_intact(record)}
 
-    def _keys_of(self, page: DigestsReply, rkeys: list[bytes]) -> list[DifferingKey]:
+    def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
         """Returns those of some rows of the page that are not known to be equal here."""
-        digests, keys = page.by_row() if rkeys else {}, []
-        for rkey in sorted(rkey for rkey in rkeys if rkey[:BUCKET_BYTES] in self._live):
-            local = (self._store.find(slot := slot_of_row(rkey), rkey) or b"")[CHECKSUM]
-            if local != digests[rkey]:
-                keys.append(DifferingKey(slot, rkey, local, digests[rkey], self._now.now_ms))
+        digests, keys = page.by_row() if row_keys else {}, []
+        for row_key in sorted(row_key for row_key in row_keys if row_key[:BUCKET_BYTES] in self._live):
+            local = (self._store.find(slot := slot_of_row(row_key), row_key) or b"")[CHECKSUM]
+            if local != digests[row_key]:
+                keys.append(DifferingKey(slot, row_key, local, digests[row_key], self._now.now_ms))
         return keys
 
     # -- single records
@@ -272,22 +272,22 @@ class RangeSync(NodeProtocol):
     def next_batch(self, keys: Iterable[DifferingKey]) -> list[DifferingKey]:
         """Returns the first keys for a `fetch`. They are of one incarnation (T5), and their records have about BATCH_BYTES."""
         batch = list(islice(keys, self._batch_keys))
-        return list(takewhile(lambda key: key.rkey[:BUCKET_BYTES] == batch[0].rkey[:BUCKET_BYTES], batch))
+        return list(takewhile(lambda key: key.row_key[:BUCKET_BYTES] == batch[0].row_key[:BUCKET_BYTES], batch))
 
     def fetch(self, batch: list[DifferingKey], only_unchanged: bool = False) -> list[Merged]:
         """Merges the peer's records that still differ. `only_unchanged` leaves out those that were written since the listing."""
         merged: list[Merged] = []
         size = 0
-        absent = FOR_PAGES if self._store.writes_pages and may_have_pages(batch[0].rkey) else b""
+        absent = FOR_PAGES if self._store.writes_pages and may_have_pages(batch[0].row_key) else b""
         with closing(self.remote):
-            for part in self.remote.read([key.rkey for key in batch], [key.local or absent for key in batch]):
+            for part in self.remote.read([key.row_key for key in batch], [key.local or absent for key in batch]):
                 records = {}
                 for at, record in part.items():
                     size += len(record or b"")
                     if record is None:
-                        merged.append(Merged(batch[at].rkey, b"", None))
+                        merged.append(Merged(batch[at].row_key, b"", None))
                     elif not only_unchanged or record[CHECKSUM] == batch[at].remote:
-                        records[batch[at].rkey] = record
+                        records[batch[at].row_key] = record
                 merged += self._intake.merge(records)
         bytes_max = BATCH_BYTES // (BULK_FRAMES if self._pace.has_clients else 1)
         self._batch_keys = max(1, min(BATCH_KEYS_MAX, bytes_max // (size // len(batch) + 1)))
@@ -295,7 +295,7 @@ class RangeSync(NodeProtocol):
 
 
 def _unsent(page: DigestsReply, intact: dict[bytes, bytes]) -> Iterable[bytes]:
-    return filterfalse(intact.__contains__, page.rkeys) if len(intact) < len(page.rkeys) else ()
+    return filterfalse(intact.__contains__, page.row_keys) if len(intact) < len(page.row_keys) else ()
 
 
 def _pays(needed: int, records: list[bytes]) -> bool:
@@ -306,9 +306,9 @@ def _pays(needed: int, records: list[bytes]) -> bool:
 
 def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
     """Counts the own records of which the peer has missed a write before the stamp `old`. A large one is only a checksum here."""
-    theirs, count = dict(zip(page.rkeys, page.records, strict=False)), 0
-    for rkey, record in own.items():
-        other = theirs.get(rkey)
+    theirs, count = dict(zip(page.row_keys, page.records, strict=False)), 0
+    for row_key, record in own.items():
+        other = theirs.get(row_key)
         if other is None:
             count += not is_intact(record) or max_stamp(record) < old
         elif other and other != record and is_intact(record) and is_intact(other):

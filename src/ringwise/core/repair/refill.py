@@ -65,7 +65,7 @@ class _RangeRefill(NodeProtocol):
         obstacle = partial(cannot_copy, self._shared, peer)
         remote = SyncPeer(self._shared, self._job, peer, obstacle, self._responder.tally)
         for found in Comparison(remote, self._responder).pages(self._unlisted[peer]):
-            lost = [key for key in found.differing if self._lost.covers(storage_key(key.slot, key.rkey))]
+            lost = [key for key in found.differing if self._lost.covers(storage_key(key.slot, key.row_key))]
             failed: list[DifferingKey] = []
             for at in range(0, len(lost), LOADS_MAX):
                 self._job.for_each(partial(self._load, failed), lost[at : at + LOADS_MAX], LOADS_MAX)
@@ -77,8 +77,8 @@ class _RangeRefill(NodeProtocol):
 
     def _load(self, failed: list[DifferingKey], key: DifferingKey) -> None:
         try:
-            if self._store.find(key.slot, key.rkey) is None:
-                self._loader.wait_for(key.slot, key.rkey)
+            if self._store.find(key.slot, key.row_key) is None:
+                self._loader.wait_for(key.slot, key.row_key)
         except Failure:
             failed.append(key)
 

@@ -24,7 +24,7 @@ LARGE_BYTES = 512 * 1024  # of such collections in one frame: some 7,000 short m
 
 @dataclass(eq=False)
 class _Waiting:
-    rkeys: frozenset[bytes]
+    row_keys: frozenset[bytes]
     sent: Chunk
     stores: list[Callable[[Chunk], None]]  # it may come twice: as the changes of a step, and as their write (R12)
     chunk: Chunk | None = None  # when it is ready
@@ -49,9 +49,9 @@ class LargeWrites(NodeProtocol):
                 each.stores.append(store)
                 return True
         is_large = sum(map(len, filter(is_worth_an_index, chunk.records))) >= LARGE_BYTES
-        if not is_large and all(each.rkeys.isdisjoint(chunk.rkeys) for each in self.waiting):
+        if not is_large and all(each.row_keys.isdisjoint(chunk.row_keys) for each in self.waiting):
             return False
-        write = _Waiting(frozenset(chunk.rkeys), chunk, [store], None if is_large else _indexed(chunk))
+        write = _Waiting(frozenset(chunk.row_keys), chunk, [store], None if is_large else _indexed(chunk))
         self.waiting.append(write)
         if is_large:
             ends = [self._long_steps.keep_busy(slot) for slot in set(chunk.slots)]
@@ -77,7 +77,7 @@ class LargeWrites(NodeProtocol):
             write.chunk = chunk
         waiting, self.waiting = self.waiting, []
         for each in waiting:
-            if each.chunk is not None and all(each.rkeys.isdisjoint(other.rkeys) for other in self.waiting):
+            if each.chunk is not None and all(each.row_keys.isdisjoint(other.row_keys) for other in self.waiting):
                 for store in each.stores:
                     store(each.chunk)
             else:

@@ -54,9 +54,9 @@ _checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
 class Hints(Protocol):
     """The part of hinted handoff that a replica needs (core/handoff/hints.py)."""
 
-    def hints_of(self, rkey: bytes) -> list[NodeId]: ...
-    def room_for(self, owner: NodeId, rkeys: Sequence[bytes]) -> bool: ...
-    def keep(self, owner: NodeId, rkeys: Sequence[bytes], counted: bool) -> None: ...
+    def hints_of(self, row_key: bytes) -> list[NodeId]: ...
+    def room_for(self, owner: NodeId, row_keys: Sequence[bytes]) -> bool: ...
+    def keep(self, owner: NodeId, row_keys: Sequence[bytes], counted: bool) -> None: ...
 
 
 class _Tried(Struct):
@@ -121,8 +121,8 @@ class Replica(NodeProtocol):
         if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and chunk.records and rows.may_be_large(chunk.records):
             chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
         refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
-        slots, rkeys = chunk.slots, chunk.rkeys
-        if not refusal and rkeys and rkeys[0][:BUCKET_BYTES] not in self._live:
+        slots, row_keys = chunk.slots, chunk.row_keys
+        if not refusal and row_keys and row_keys[0][:BUCKET_BYTES] not in self._live:
             refusal = messages.STALE  # T5: the bucket was flushed; all rows of a frame are of one incarnation
         if not refusal and message.owner:
             refusal = self._keep_hints(message, chunk)
@@ -130,19 +130,19 @@ class Replica(NodeProtocol):
             self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
             return
-        is_guarded = self._guarded and type(message) is messages.Sets and not self._guarded.keys().isdisjoint(rkeys)
+        is_guarded = self._guarded and type(message) is messages.Sets and not self._guarded.keys().isdisjoint(row_keys)
         is_offer = UNKNOWN in chunk.bases
         if is_offer and any(map(is_linearizable, chunk.records)):
             self._shared.synced_log.note()
         if self._reserved and type(message) is messages.Sets and link.peer not in self._topology.distant:
-            self._reservations.note_sets(rkeys, chunk.records)
-        is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(rkeys[0])
+            self._reservations.note_sets(row_keys, chunk.records)
+        is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(row_keys[0])
         if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
             others = self._incoming.store_successors(chunk, message.chunk)
             if not others:
                 reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
                 if self._pending_groups and type(message) is messages.Sets:
-                    reply.pending.extend(self._pending_among(rkeys))
+                    reply.pending.extend(self._pending_among(row_keys))
                 (self._replies_to(message) if type(message) in _OF_LINEARIZABLE else self.replies).append((link, reply))
                 self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
                 return
@@ -152,24 +152,24 @@ class Replica(NodeProtocol):
 
     def _keep_hints(self, message: Write, chunk: Chunk) -> int:
         """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
-        owner, rkeys = message.owner, chunk.rkeys
-        if rkeys and is_memory_row(rkeys[0]):  # S7: a hint without a whole record would make owners evict theirs
+        owner, row_keys = message.owner, chunk.row_keys
+        if row_keys and is_memory_row(row_keys[0]):  # S7: a hint without a whole record would make owners evict theirs
             if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
                 return messages.STALE
             if any(len(base) > messages.DIGEST_BYTES for base in chunk.bases):
                 return messages.LACKING
         if owner not in self._topology.members:
             return messages.STALE  # the owner was replaced (T4), and the coordinator does not know it yet
-        if not self._hints.room_for(owner, rkeys):
+        if not self._hints.room_for(owner, row_keys):
             return messages.NO_ROOM
-        self._hints.keep(owner, rkeys, True)
+        self._hints.keep(owner, row_keys, True)
         return 0
 
     def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
         reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
         if self._pending_groups and type(message) is messages.Sets:
-            reply.pending.extend(self._pending_among(chunk.rkeys))
+            reply.pending.extend(self._pending_among(chunk.row_keys))
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
         reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
         if reply.positions or reply.refused or not unanswered:
@@ -191,7 +191,7 @@ class Replica(NodeProtocol):
         fetches: int = PATCH_FETCHES,
     ) -> bool:
         """Returns False if the record is refused, or answered later."""
-        if self._cold_writes and chunk.rkeys[position] in self._cold_writes and self._tried is None:
+        if self._cold_writes and chunk.row_keys[position] in self._cold_writes and self._tried is None:
             self._write_cold(link, message, chunk, position)
             return False
         try:
@@ -209,129 +209,133 @@ class Replica(NodeProtocol):
         if not self._loader.has_room_for_pages:
             self._late_write(link, message).refused.append((position, messages.OVERLOADED))
             return
-        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
-        local = self._store.find(slot, rkey) or b""
-        is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(rkey, local, record)
+        slot, row_key, record = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
+        local = self._store.find(slot, row_key) or b""
+        is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(row_key, local, record)
         tried = _Tried(local, record if is_long or deltas.is_delta(record) else b"")
         end_busy = self._long_steps.keep_busy(slot) if _is_long_delta(record) else None
 
         def write(_fault: PageUnreadable | None) -> None:
-            self._cold_writes[rkey] -= 1
-            if not self._cold_writes[rkey]:
-                del self._cold_writes[rkey]
+            self._cold_writes[row_key] -= 1
+            if not self._cold_writes[row_key]:
+                del self._cold_writes[row_key]
             if end_busy is not None:
                 end_busy()
             self._tried = tried
             self._write_loaded(link, message, chunk, position)
             self._tried = None
 
-        self._cold_writes[rkey] += 1
+        self._cold_writes[row_key] += 1
         self._loader.read_pages(tried.merge, write, is_long=is_long)
 
     def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
-        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        slot, row_key, record = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
         if self._store.failed:
             reply.refused.append((position, messages.NOT_WRITING))
-        elif rkey[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
+        elif row_key[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
             reply.refused.append((position, messages.STALE))
-        elif not record and is_whole_slot(rkey):
-            self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message, position))
-        elif (local := self._store.find(slot, rkey)) is None:
+        elif not record and is_whole_slot(row_key):
+            self._eviction.evict_slot(row_key[:BUCKET_BYTES], slot, partial(self._written, link, message, position))
+        elif (local := self._store.find(slot, row_key)) is None:
             again = partial(self._write_loaded, link, message, chunk, position)
-            self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message, position))
+            self._loader.load(slot, row_key, again, partial(self._refuse_write, link, message, position))
         elif refuses(local, record) and not _is_stub_with_mark(record):
-            reply.refused.append((position, self._refuse_ordinary(link, message, slot, rkey, local, record)))
-        elif type(message) is messages.Sets and rkey in self._guarded:
+            reply.refused.append((position, self._refuse_ordinary(link, message, slot, row_key, local, record)))
+        elif type(message) is messages.Sets and row_key in self._guarded:
             reply.refused.append((position, messages.LINEARIZABLE))
         elif patches.is_patch(record):
-            is_written = self._write_patch(slot, rkey, local, record, position, reply)
-            if rkey in self._reservations.with_sets and local[:8] != chunk.bases[position][:8]:
+            is_written = self._write_patch(slot, row_key, local, record, position, reply)
+            if row_key in self._reservations.with_sets and local[:8] != chunk.bases[position][:8]:
                 self._meet_set(link, chunk, position, local, reply if is_written else None)
             if is_written:
                 return True
             if fetches and (local or self._topology.stores(self._peers.me, slot)):
                 retry = partial(self._write_loaded, link, message, chunk, position)
                 self._catch_up.bring(
-                    link.peer, slot, rkey, lambda state: retry(fetches - 1 if state else 0), is_string=True
+                    link.peer, slot, row_key, lambda state: retry(fetches - 1 if state else 0), is_string=True
                 )
             else:  # it gets the whole string
                 reply.refused.append((position, messages.LACKING))
         elif collection_sync.is_stub(record):
-            if (state := self._catch_up.staged.resolve(rkey, record)) is not None:
-                self._merge(link, slot, rkey, local, state, position, reply)
+            if (state := self._catch_up.staged.resolve(row_key, record)) is not None:
+                self._merge(link, slot, row_key, local, state, position, reply)
                 return True
             self._write_large(link, message, chunk, position, local)
-        elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
+        elif self._catch_up.is_backlogged(row_key, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))
         elif local and record and local[:8] == chunk.bases[position] and not needs_conversion(record):
-            self._incoming.store(slot, rkey, local, record, successor)  # V1: it was made from one that was on the disk
+            self._incoming.store(
+                slot, row_key, local, record, successor
+            )  # V1: it was made from one that was on the disk
             return True
-        elif type(local) is not bytes and self._needs_long_join(rkey, local, record):
+        elif type(local) is not bytes and self._needs_long_join(row_key, local, record):
             self._write_long(link, message, chunk, position)
         elif type(local) is not bytes and self._tried is None and _is_long_delta(record):
             self._write_cold(link, message, chunk, position)
         else:
-            is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
+            is_repair = not local and is_memory_row(row_key) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
-                self._merge(link, slot, rkey, local, record, position, reply)
-            if rkey in self._reservations.with_sets and type(message) is not messages.Sets:
+                self._merge(link, slot, row_key, local, record, position, reply)
+            if row_key in self._reservations.with_sets and type(message) is not messages.Sets:
                 self._meet_set(link, chunk, position, local, reply)
             return True
         return False
 
     def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
         """R11: a write comes to a key that got a plain SET while it was reserved. Without a reply, it is still to be merged."""
-        slot, rkey, reservations = chunk.slots[position], chunk.rkeys[position], self._reservations
-        overlapping = reservations.overlapping_set(rkey)
+        slot, row_key, reservations = chunk.slots[position], chunk.row_keys[position], self._reservations
+        overlapping = reservations.overlapping_set(row_key)
         if reply is not None:
-            if not versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
+            if not versions.is_hidden(overlapping, self._store.find(slot, row_key) or b""):
                 return
             reply.hidden.append((position, overlapping))
-        is_update = chunk.bases[position] != UNKNOWN and reservations.has_held_since_set(link.peer, rkey)
+        is_update = chunk.bases[position] != UNKNOWN and reservations.has_held_since_set(link.peer, row_key)
         if is_update and not versions.is_hidden(overlapping, before):
-            reservations.on_hidden_set(slot, rkey, overlapping, chunk.records[position])
+            reservations.on_hidden_set(slot, row_key, overlapping, chunk.records[position])
 
     def _write_patch(
-        self, slot: int, rkey: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
+        self, slot: int, row_key: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
     ) -> bool:
         """V3: returns False if this node has missed a change of the string."""
         if (state := patches.applied(local, patch)) is not None:
-            self._incoming.store(slot, rkey, local, state, successor)
+            self._incoming.store(slot, row_key, local, state, successor)
         elif not patches.is_in(local, patch):
             return False
         elif stamp := versions.shadowing_stamp(local, patches.head_in(patch)):
             reply.higher.append((position, stamp))
         return True
 
-    def _refuse_ordinary(self, link: Link, message: Write, slot: int, rkey: bytes, local: bytes, record: bytes) -> int:
+    def _refuse_ordinary(
+        self, link: Link, message: Write, slot: int, row_key: bytes, local: bytes, record: bytes
+    ) -> int:
         """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
         if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
             return messages.LACKING  # it is this node that has missed the conversion
-        if not record and is_memory_row(rkey) and needs_conversion(local):
-            self._evict_ordinary(slot, rkey, local)
+        if not record and is_memory_row(row_key) and needs_conversion(local):
+            self._evict_ordinary(slot, row_key, local)
         if self._topology.stores(link.peer, slot):
-            self._hints.keep(link.peer, [rkey], False)
+            self._hints.keep(link.peer, [row_key], False)
         return messages.LINEARIZABLE
 
-    def _evict_ordinary(self, slot: int, rkey: bytes, local: bytes) -> None:
+    def _evict_ordinary(self, slot: int, row_key: bytes, local: bytes) -> None:
         """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
         state = conversion.without_promise(local)
         if state and not needs_conversion(state):
             self._dots.retire(state)
-            self._journal.store(slot, rkey, local[:8], conversion.with_state(local, b""))
+            self._journal.store(slot, row_key, local[:8], conversion.with_state(local, b""))
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
         """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
-        slot, rkey, stub = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        slot, row_key, stub = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
 
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
             # V10: it may have voted meanwhile, without this write.
-            if needs_conversion(self._store.find(slot, rkey) or b"") and not _is_stub_with_mark(stub):
+            if needs_conversion(self._store.find(slot, row_key) or b"") and not _is_stub_with_mark(stub):
                 reply.refused.append((position, messages.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
-                if rkey in self._reservations.with_sets:
+                if row_key in self._reservations.with_sets:
                     self._meet_set(link, chunk, position, local, reply)
             else:
                 reply.refused.append((position, messages.LACKING))
@@ -339,63 +343,65 @@ class Replica(NodeProtocol):
         if collection_sync.has_all(local, stub):
             caught_up(local)
         else:
-            self._catch_up.bring(link.peer, slot, rkey, caught_up, peer_waits=True)
+            self._catch_up.bring(link.peer, slot, row_key, caught_up, peer_waits=True)
 
-    def _needs_long_join(self, rkey: bytes, local: bytes, record: bytes) -> bool:
+    def _needs_long_join(self, row_key: bytes, local: bytes, record: bytes) -> bool:
         is_joined = self._tried is not None and self._tried.has_result(local, record)
-        return not is_joined and self._catch_up.is_long_join(rkey, local, record)
+        return not is_joined and self._catch_up.is_long_join(row_key, local, record)
 
     def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
         """V4: the record is joined in parts. Then it is written again, which changes nothing, and makes its reply."""
-        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        slot, row_key, record = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
 
         def joined(state: bytes | None) -> None:
             if state is None:
                 self._late_write(link, message).refused.append((position, messages.LACKING))
                 return
             # A join that only fills missing changes has the same checksum, and is not stored. So it would look necessary again.
-            if (local := self._store.find(slot, rkey)) and local == state:
+            if (local := self._store.find(slot, row_key)) and local == state:
                 self._tried = _Tried(local, record, local)
             self._write_loaded(link, message, chunk, position)
             self._tried = None
 
-        self._catch_up.join(slot, rkey, record, joined)
+        self._catch_up.join(slot, row_key, record, joined)
 
     def _merge(
         self,
         link: Link,
         slot: int,
-        rkey: bytes,
+        row_key: bytes,
         local: bytes,
         record: bytes,
         position: int,
         reply: WriteReply,
     ) -> None:
         """Stores the merged state. The reply gets the stamp of a version that hides the write (V5)."""
-        if not record and is_memory_row(rkey):  # S7: this node has missed a write, which the sender has evicted since
-            self._eviction.evict(slot, rkey, local)
+        if not record and is_memory_row(
+            row_key
+        ):  # S7: this node has missed a write, which the sender has evicted since
+            self._eviction.evict(slot, row_key, local)
             return
-        if not local and is_memory_row(rkey) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
+        if not local and is_memory_row(row_key) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
             # S7: a part of an evicted collection would look like all of it.
-            self._catch_up.bring(link.peer, slot, rkey, partial(self._merge_fetched, link, slot, rkey, record))
+            self._catch_up.bring(link.peer, slot, row_key, partial(self._merge_fetched, link, slot, row_key, record))
             return
         if collection_excerpts.is_excerpt(record):
             record = collection_excerpts.delta_from_excerpt(local, record)
             if not record:
                 return
-        merge = self._merged_in_cache if is_memory_row(rkey) else self._merged
-        state = self._incoming.store(slot, rkey, local, record, merge)
+        merge = self._merged_in_cache if is_memory_row(row_key) else self._merged
+        state = self._incoming.store(slot, row_key, local, record, merge)
         if state != record and (stamp := versions.shadowing_stamp(state, record)):
             reply.higher.append((position, stamp))
-            holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
-            is_replaced = is_replaced or has_found(self._shared.proposals, rkey, record, stamp)
+            holder, is_replaced = self._reservations.holder_of(row_key), versions.is_replaced(record, state)
+            is_replaced = is_replaced or has_found(self._shared.proposals, row_key, record, stamp)
             if holder or is_replaced:
                 reply.contested.append(position)
                 reply.holders.append(b"" if is_replaced else holder)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
-            self._fill_gap(link, slot, rkey)
+            self._fill_gap(link, slot, row_key)
         elif len(state) > BACKLOG_BYTES_MAX and deltas.is_delta(state) and self._topology.stores(self._peers.me, slot):
-            self._fill_gap(link, slot, rkey)  # a new owner, whose copy has not come to this key yet
+            self._fill_gap(link, slot, row_key)  # a new owner, whose copy has not come to this key yet
 
     def _merged(self, local: bytes, record: bytes) -> bytes:
         """Returns the merge of two records. Raises PageCold if that needs the disk, and no worker has tried it yet."""
@@ -413,16 +419,16 @@ class Replica(NodeProtocol):
             return record
         return state
 
-    def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
+    def _merge_fetched(self, link: Link, slot: int, row_key: bytes, change: bytes, _state: bytes | None) -> None:
         """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""
-        local = self._store.find(slot, rkey)
-        if local and not (needs_conversion(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
-            self._merge(link, slot, rkey, local, change, 0, WriteReply(0, [], [], []))
+        local = self._store.find(slot, row_key)
+        if local and not (needs_conversion(local) or self._store.failed) and row_key[:BUCKET_BYTES] in self._live:
+            self._merge(link, slot, row_key, local, change, 0, WriteReply(0, [], [], []))
 
-    def _fill_gap(self, link: Link, slot: int, rkey: bytes) -> None:
+    def _fill_gap(self, link: Link, slot: int, row_key: bytes) -> None:
         """V3: asks the sender for the missing changes of a collection. If they do not come, hints and repair bring them."""
-        if self._gap_limit.allows(rkey, self._now.now_ms):
-            self._catch_up.bring(link.peer, slot, rkey, lambda _state: None)
+        if self._gap_limit.allows(row_key, self._now.now_ms):
+            self._catch_up.bring(link.peer, slot, row_key, lambda _state: None)
 
     def _write_loaded(
         self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
@@ -430,7 +436,11 @@ class Replica(NodeProtocol):
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
         if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
             self._written(link, message, position)
-            if self._pending_groups and type(message) is messages.Sets and self._pending_among([chunk.rkeys[position]]):
+            if (
+                self._pending_groups
+                and type(message) is messages.Sets
+                and self._pending_among([chunk.row_keys[position]])
+            ):
                 self._late_write(link, message).pending.append(position)
 
     def _refusal(self, message: Write) -> int:
@@ -451,13 +461,13 @@ class Replica(NodeProtocol):
         """Looks up keys, and answers with the records that differ from the asker's digests. HOT"""
         self._shared.requests += not message.background
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
-        if message.rkeys and message.rkeys[0][:BUCKET_BYTES] not in self._live:
+        if message.row_keys and message.row_keys[0][:BUCKET_BYTES] not in self._live:
             refusal = refusal or messages.STALE  # T5: the bucket was flushed
         if refusal:
             refused = [(i, refusal) for i in range(len(message.slots))]
             self._reply(link, ReadReply(message.id, [], [], refused), False)
             return
-        records = list(map(self._store.find, message.slots, message.rkeys, message.digests))
+        records = list(map(self._store.find, message.slots, message.row_keys, message.digests))
         differing: list[tuple[int, bytes]] = []
         cold: list[int] = []
         size = 0
@@ -484,18 +494,18 @@ class Replica(NodeProtocol):
             if message.epoch < self._topology.changed_max
             else []
         )
-        pending = self._pending_among(message.rkeys) if self._pending_groups else []
+        pending = self._pending_among(message.row_keys) if self._pending_groups else []
         if not cold and not stale and size <= self._config.frame_bytes_max:
-            hinted = self._hints.hints_of(message.rkeys[0]) if message.digests == [b""] else []
+            hinted = self._hints.hints_of(message.row_keys[0]) if message.digests == [b""] else []
             self._reply(link, ReadReply(message.id, [], differing, [], hinted, pending), message.synced)
             return
         for position in cold:
             if position not in stale:
-                slot, rkey, digest = message.slots[position], message.rkeys[position], message.digests[position]
-                again = partial(self._read_loaded, link, message.id, message.synced, position, slot, rkey, digest)
+                slot, row_key, digest = message.slots[position], message.row_keys[position], message.digests[position]
+                again = partial(self._read_loaded, link, message.id, message.synced, position, slot, row_key, digest)
                 refuse = partial(self._refuse_read, link, message.id, message.synced, position)
                 if records[position] is None:
-                    self._loader.load(slot, rkey, again, refuse)
+                    self._loader.load(slot, row_key, again, refuse)
                 else:  # it lacks a page
                     again()
         unanswered = {*cold, *stale}
@@ -503,8 +513,8 @@ class Replica(NodeProtocol):
         refused = [(position, messages.STALE) for position in stale]
         self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused, [], pending), message.synced)
 
-    def _pending_among(self, rkeys: Sequence[bytes]) -> list[int]:
-        return [*compress(count(), map(self._shared.pending_rows.has, rkeys))]
+    def _pending_among(self, row_keys: Sequence[bytes]) -> list[int]:
+        return [*compress(count(), map(self._shared.pending_rows.has, row_keys))]
 
     def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
         """Only a reply with `synced` values has to wait for the disk."""
@@ -531,16 +541,16 @@ class Replica(NodeProtocol):
             self._reply(link, part, synced)
 
     def _read_loaded(
-        self, link: Link, request_id: int, synced: bool, position: int, slot: int, rkey: bytes, digest: bytes
+        self, link: Link, request_id: int, synced: bool, position: int, slot: int, row_key: bytes, digest: bytes
     ) -> None:
         reply = self._late_read(link, request_id, synced)
-        if rkey[:BUCKET_BYTES] not in self._live:  # flushed during the load
+        if row_key[:BUCKET_BYTES] not in self._live:  # flushed during the load
             reply.refused.append((position, messages.STALE))
             return
-        record = self._store.find(slot, rkey)
+        record = self._store.find(slot, row_key)
         assert record is not None
         differences: list[bytes | None] = []
-        pending = [position] if self._pending_groups and self._pending_among([rkey]) else []
+        pending = [position] if self._pending_groups and self._pending_among([row_key]) else []
 
         def compare() -> None:
             differences.append(_difference(record, digest))

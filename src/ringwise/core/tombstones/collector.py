@@ -99,7 +99,7 @@ class TombstoneCollector(NodeProtocol):
             return inf
         if search.found.epoch != topology.epoch:  # The records may have other owners now.
             search.forget()
-        if self._fields.rkeys and not self.suspended:
+        if self._fields.row_keys and not self.suspended:
             self._fields.begin_some()
         writes = self._pace.begin_step()
         if writes and not self._was_sending:
@@ -123,7 +123,7 @@ class TombstoneCollector(NodeProtocol):
     def _due_ms(self) -> float:
         if self.suspended:
             return min(self._job.due_ms, self._now.now_ms + CALM_MS)
-        return SOON if self._fields.rkeys else min(self._job.due_ms, self._search.due_ms, self._next_round_ms())
+        return SOON if self._fields.row_keys else min(self._job.due_ms, self._search.due_ms, self._next_round_ms())
 
     def _set_timer(self) -> None:
         self._job.timer.at(self._due_ms())

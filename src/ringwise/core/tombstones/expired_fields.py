@@ -30,13 +30,13 @@ WAITING_MAX = 10_000  # hashes. Then the collector looks for no more
 @dataclass(slots=True)
 class _Outcome(Sink):
     fields: ExpiredFields
-    rkey: bytes
+    row_key: bytes
 
     def replied(self, index: int, reply: bytes) -> None:
-        self.fields.end(self.rkey, has_more=reply == msgpack.encode(True))
+        self.fields.end(self.row_key, has_more=reply == msgpack.encode(True))
 
     def failed(self, index: int, error: Failure) -> None:
-        self.fields.end(self.rkey, has_more=False)
+        self.fields.end(self.row_key, has_more=False)
 
 
 class ExpiredFields(NodeProtocol):
@@ -44,35 +44,35 @@ class ExpiredFields(NodeProtocol):
 
     def __init__(self, shared: SharedState, updates: Updates) -> None:
         super().__init__(shared)
-        self.rkeys: set[bytes] = set()  # that wait, or are under way
+        self.row_keys: set[bytes] = set()  # that wait, or are under way
         self._updates = updates
         self._new: deque[bytes] = deque()
         self._unfinished: deque[bytes] = deque()  # each of their updates is a long one, so one begins at a time
 
     @property
     def is_full(self) -> bool:
-        return len(self.rkeys) >= WAITING_MAX
+        return len(self.row_keys) >= WAITING_MAX
 
-    def add(self, rkey: bytes) -> None:
-        if rkey not in self.rkeys and all(map(self._peers.is_up, self._topology.serving[slot_of_row(rkey)])):
-            self.rkeys.add(rkey)
-            self._new.append(rkey)
+    def add(self, row_key: bytes) -> None:
+        if row_key not in self.row_keys and all(map(self._peers.is_up, self._topology.serving[slot_of_row(row_key)])):
+            self.row_keys.add(row_key)
+            self._new.append(row_key)
 
     def begin_some(self) -> None:
         for queue in (self._unfinished, *[self._new] * UNDER_WAY_MAX):
-            if queue and len(self.rkeys) - len(self._new) - len(self._unfinished) < UNDER_WAY_MAX:
+            if queue and len(self.row_keys) - len(self._new) - len(self._unfinished) < UNDER_WAY_MAX:
                 self._begin(queue.popleft())
 
-    def _begin(self, rkey: bytes) -> None:
-        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))
-        if bucket is None or rkey[:BUCKET_BYTES] not in self._live or self._shared.keeps_records:
-            self.end(rkey, has_more=False)
+    def _begin(self, row_key: bytes) -> None:
+        bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))
+        if bucket is None or row_key[:BUCKET_BYTES] not in self._live or self._shared.keeps_records:
+            self.end(row_key, has_more=False)
         else:
             step = Step(name_of(drop_expired), (self._now.wall_ms - self._config.collect_after_ms,))
-            self._updates.run(key_of(rkey), step, ALL, _Outcome(self, rkey), 0, bucket)
+            self._updates.run(key_of(row_key), step, ALL, _Outcome(self, row_key), 0, bucket)
 
-    def end(self, rkey: bytes, has_more: bool) -> None:
+    def end(self, row_key: bytes, has_more: bool) -> None:
         if has_more:
-            self._unfinished.append(rkey)
+            self._unfinished.append(row_key)
         else:
-            self.rkeys.remove(rkey)
+            self.row_keys.remove(row_key)

@@ -137,9 +137,9 @@ class LocalTombstones(NodeProtocol):
             return state is not None
 
         def found(page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
-            for rkey, digest in page if living else ():
+            for row_key, digest in page if living else ():
                 if digest in living:
-                    on_living(rkey, living[digest])
+                    on_living(row_key, living[digest])
             then([each for each in page if each[1] not in living] if living else page, looked, next_ms)
 
         self._store.due(
@@ -162,8 +162,8 @@ class LocalTombstones(NodeProtocol):
         """Calls `work` with some positions and with what follows it, each time when their pages are in the cache."""
         end, members = len(records), []
         for at in compress(count(start), map(itemgetter(2), records[start:])):
-            rkey, _, name = records[at]
-            if has_pages(record := self._store.find(slot_of_row(rkey), rkey) or b""):
+            row_key, _, name = records[at]
+            if has_pages(record := self._store.find(slot_of_row(row_key), row_key) or b""):
                 members.append((record, name or b""))
             if len(members) >= max(MEMBERS_AT_ONCE, len(records) / PARTS_MAX):
                 end = at + 1
@@ -176,12 +176,14 @@ class LocalTombstones(NodeProtocol):
 
     def _find(self, named: Sequence[DeadRecord]) -> Iterator[tuple[DeadRecord, int, bytes | None]]:
         """Each with its slot, and with its record if that is in memory. HOT: `slot_of_row` is written out for most keys."""
-        rkeys = [each[0] for each in named]
+        row_keys = [each[0] for each in named]
         slots = [
-            slot_of_row(rkey) if HASHTAG in rkey or rkey[0] >= OWN_NUMBERS >> 8 else crc_hqx(rkey[KEY_AT:], 0) % SLOTS
-            for rkey in rkeys
+            slot_of_row(row_key)
+            if HASHTAG in row_key or row_key[0] >= OWN_NUMBERS >> 8
+            else crc_hqx(row_key[KEY_AT:], 0) % SLOTS
+            for row_key in row_keys
         ]
-        return zip(named, slots, self._store.peek_many(slots, rkeys), strict=True)
+        return zip(named, slots, self._store.peek_many(slots, row_keys), strict=True)
 
     # -- checking
 
@@ -205,8 +207,8 @@ class LocalTombstones(NodeProtocol):
 
     def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
         """Has the store read those that it has not come to yet, or has forgotten."""
-        rkeys = [rkey for rkey, _, member in records if member is None]
-        if unknown := list(compress(rkeys, map(not_, self._store.remains(rkeys)))):
+        row_keys = [row_key for row_key, _, member in records if member is None]
+        if unknown := list(compress(row_keys, map(not_, self._store.remains(row_keys)))):
             self._store.read_remains(unknown, self._dead_since_ms, then)
         else:
             then()
@@ -220,21 +222,21 @@ class LocalTombstones(NodeProtocol):
             and remains.record[CHECKSUM] == digest
             and member is None
             and remains.dead_ms <= since_ms
-            and rkey[:BUCKET_BYTES] in live
+            and row_key[:BUCKET_BYTES] in live
             else None
-            for (rkey, digest, member), remains in zip(records, known, strict=True)
+            for (row_key, digest, member), remains in zip(records, known, strict=True)
         ]
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
         """HOT"""
         confirmed, live, is_dead = lookup.confirmed, self._live, self._judge()
         found = self._find([lookup.records[position] for position in positions])
-        for position, ((rkey, digest, member), slot, record) in zip(positions, found, strict=True):
-            if rkey[:BUCKET_BYTES] not in live:  # flushed: neither the same nor absent
+        for position, ((row_key, digest, member), slot, record) in zip(positions, found, strict=True):
+            if row_key[:BUCKET_BYTES] not in live:  # flushed: neither the same nor absent
                 continue
             if record is None:
                 lookup.parts += 1
-                self._loader.load(slot, rkey, partial(self._look_up, lookup, [position]), lookup.finish_part)
+                self._loader.load(slot, row_key, partial(self._look_up, lookup, [position]), lookup.finish_part)
             elif member is not None:
                 with suppress(PageUnreadable):  # neither the same nor absent
                     if not (local := versions.digest_of_member(record, member)):
@@ -246,7 +248,7 @@ class LocalTombstones(NodeProtocol):
             elif needs_conversion(record) and conversion.hides_ordinary_state(record):
                 # V10: once some owners had dropped a tentative state, it would not count, and the hidden value would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
-                    self._linearizable.settle(rkey)
+                    self._linearizable.settle(row_key)
             elif local == digest and (confirmed or is_dead(record)):
                 lookup.same.append(position)
         lookup.finish_part()
@@ -289,42 +291,42 @@ class LocalTombstones(NodeProtocol):
         cold: list[DeadRecord] = []
         members: dict[bytes, list[bytes]] = {}
         live, gone = self._live, []
-        for (rkey, digest, member), slot, record in self._find(self._drop_remains(records)):
-            if rkey[:BUCKET_BYTES] not in live:
+        for (row_key, digest, member), slot, record in self._find(self._drop_remains(records)):
+            if row_key[:BUCKET_BYTES] not in live:
                 continue
             if record is None:
-                cold.append((rkey, digest, member))
+                cold.append((row_key, digest, member))
             elif member is not None:
                 try:
                     if versions.digest_of_member(record, member) == digest:
-                        members.setdefault(rkey, []).append(member)
+                        members.setdefault(row_key, []).append(member)
                 except PageUnreadable:
                     continue  # as if this node had missed the drop
             elif record[:DIGEST_BYTES] == digest:
                 if record == ONLY_MARK or not is_linearizable(record):
                     self._dots.retire(record)
-                    gone.append((slot, rkey, record))
+                    gone.append((slot, row_key, record))
                 elif not needs_conversion(record):  # V10: its tombstone could replace a SET that others have taken
                     self._dots.retire(record)
-                    self._journal.store(slot, rkey, digest, ONLY_MARK)
+                    self._journal.store(slot, row_key, digest, ONLY_MARK)
                 elif (left := conversion.without_dead_state(record, stamp)) is not None:
                     self._dots.retire(record)
-                    self._journal.store(slot, rkey, digest, left)
+                    self._journal.store(slot, row_key, digest, left)
         self._journal.remove(gone)
         own = (record for slot, _, record in gone if self._topology.owners[slot][0] == self._peers.me)
         with suppress(PageUnreadable):  # it is only a metric
             self.expired += sum(versions.visible_version(record, 0) is not None for record in own)
-        for rkey, names in members.items():
-            slot = slot_of_row(rkey)
-            record = self._store.find(slot, rkey)
+        for row_key, names in members.items():
+            slot = slot_of_row(row_key)
+            record = self._store.find(slot, row_key)
             if not record:  # it was dropped as a whole
                 continue
             try:
                 if needs_conversion(record):
-                    self._drop_by_step(slot, rkey, record, names)
+                    self._drop_by_step(slot, row_key, record, names)
                     continue
                 left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
-                self._journal.store(slot, rkey, base, left)
+                self._journal.store(slot, row_key, base, left)
             except PageUnreadable:
                 continue  # as if this node had missed the drop
         if cold:
@@ -342,15 +344,15 @@ class LocalTombstones(NodeProtocol):
         for remains in found.values():
             self._dots.retire(remains.record)
             self.expired += remains.has_expired and owners[remains.slot][0] == me
-        self._journal.remove([(remains.slot, rkey, remains.record) for rkey, remains in found.items()])
+        self._journal.remove([(remains.slot, row_key, remains.record) for row_key, remains in found.items()])
         return list(compress(records, map(not_, known)))
 
-    def _drop_by_step(self, slot: int, rkey: bytes, record: bytes, names: list[bytes]) -> None:
+    def _drop_by_step(self, slot: int, row_key: bytes, record: bytes, names: list[bytes]) -> None:
         """V10: the owners have to agree on this change. If they do not, the members are due again later."""
-        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
+        bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
             arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]
-            self._linearizable.update(key_of(rkey), Step(DROP_REMOVED, arguments), NULL_SINK, 0, bucket)
+            self._linearizable.update(key_of(row_key), Step(DROP_REMOVED, arguments), NULL_SINK, 0, bucket)
 
     # -- questions of other nodes
 
@@ -401,10 +403,10 @@ class LocalTombstones(NodeProtocol):
 
 def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:
     digests = [message.digests[at : at + DIGEST_BYTES] for at in range(0, len(message.digests), DIGEST_BYTES)]
-    return [*zip(message.rkeys, digests, message.members or [None] * len(digests), strict=True)]
+    return [*zip(message.row_keys, digests, message.members or [None] * len(digests), strict=True)]
 
 
 def _is_whole(message: CheckTombstones | DropTombstones) -> bool:
     """The columns of a message have the same length."""
-    count = len(message.rkeys)
+    count = len(message.row_keys)
     return bool(count) and len(message.digests) == DIGEST_BYTES * count and len(message.members) in (0, count)

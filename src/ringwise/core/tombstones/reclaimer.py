@@ -64,22 +64,24 @@ QUIESCE_TIMEOUTS = 10  # A request to a hung member takes two request timeouts t
 
 class Candidate(NamedTuple):
     slot: int
-    rkey: bytes
+    row_key: bytes
     digest: bytes
     size: int
     dead_ms: int
     dead: DeadState
 
     @classmethod
-    def of(cls, rkey: bytes, record: bytes, wall_ms: int) -> Candidate | None:
+    def of(cls, row_key: bytes, record: bytes, wall_ms: int) -> Candidate | None:
         """Returns None if this dead record has to stay as it is. A worker may call it."""
-        if is_memory_row(rkey) or needs_conversion(record) or versions.is_partial(record):
+        if is_memory_row(row_key) or needs_conversion(record) or versions.is_partial(record):
             return None
         dead = DeadState.of(record, wall_ms)
-        if not (dead.has_remainder(wall_ms) or origin_of(key_of(rkey))):
+        if not (dead.has_remainder(wall_ms) or origin_of(key_of(row_key))):
             return None
         life = lifetime(record)
-        return cls(slot_of_row(rkey), rkey, record[CHECKSUM], size_of(record), max(life.ends_ms, life.due_ms), dead)
+        return cls(
+            slot_of_row(row_key), row_key, record[CHECKSUM], size_of(record), max(life.ends_ms, life.due_ms), dead
+        )
 
     @property
     def weight(self) -> int:
@@ -87,7 +89,7 @@ class Candidate(NamedTuple):
         return 1 + len(self.dead.state.siblings) // VERSIONS_OF_KEY
 
     def is_hidden_by(self, outage: Outage) -> bool:
-        origin = origin_of(key_of(self.rkey))
+        origin = origin_of(key_of(self.row_key))
         return outage.hides(*origin) if origin else outage.hides_key(self.dead)
 
     def covers(self, copy: bytes) -> bool:
@@ -131,8 +133,8 @@ class Reclaimer(NodeProtocol):
             for each in candidates:
                 is_old = 0 < each.dead.first_stamp <= stamp  # That is not worth a question.
                 if self._room > 0 and not is_old:
-                    self._waiting[each.rkey] = each
-                    self._room -= each.weight + extra_room_of(each.rkey)
+                    self._waiting[each.row_key] = each
+                    self._room -= each.weight + extra_room_of(each.row_key)
                     self._job.timer.wake()
 
     def _plan(self) -> float:
@@ -197,15 +199,15 @@ class Reclaimer(NodeProtocol):
     def _compare(self, frame: list[Candidate], absent: list[NodeId]) -> Copies:
         """Returns the candidates of which no peer has more. If an owner is absent, any peer may be its fallback node."""
         asked = defaultdict[NodeId, list[bytes]](list)
-        copies = {each.rkey: (each, list[NodeId]()) for each in frame}
+        copies = {each.row_key: (each, list[NodeId]()) for each in frame}
         for each in frame:
             for peer in self._remotes if self._absent_owner(each.slot, absent) else self._writers(each.slot):
                 if peer != self._peers.me:
-                    asked[peer].append(each.rkey)
-                    copies[each.rkey][1].append(peer)
+                    asked[peer].append(each.row_key)
+                    copies[each.row_key][1].append(peer)
         answers = {
-            peer: self._remotes[peer].read(rkeys, [copies[rkey][0].digest for rkey in rkeys])
-            for peer, rkeys in asked.items()
+            peer: self._remotes[peer].read(row_keys, [copies[row_key][0].digest for row_key in row_keys])
+            for peer, row_keys in asked.items()
         }
         objected: set[bytes] = set()
         for peer, parts in answers.items():
@@ -214,11 +216,11 @@ class Reclaimer(NodeProtocol):
                 if copy == b"":
                     peers.remove(peer)
                 elif copy is None or not candidate.covers(copy):
-                    objected.add(candidate.rkey)
+                    objected.add(candidate.row_key)
             self._remotes[peer].close()
         if not answers:
             self._job.pause()
-        return [each for rkey, each in copies.items() if rkey not in objected]
+        return [each for row_key, each in copies.items() if row_key not in objected]
 
     def _replace(self, copies: Copies, absent: list[NodeId]) -> None:
         """A peer that misses its frame keeps the whole record, until repair or a handover meets it."""
@@ -227,7 +229,7 @@ class Reclaimer(NodeProtocol):
 
         def replace(pair: tuple[Candidate, list[NodeId]]) -> None:
             each, peers = pair
-            if origin_of(key_of(each.rkey)):
+            if origin_of(key_of(each.row_key)):
                 for peer in peers:
                     dropped[peer].append(each)
             elif row := self._replace_own(each):
@@ -250,30 +252,30 @@ class Reclaimer(NodeProtocol):
             answers[peer] = free(peer).ask(Write, WriteReply, self._clock.last, encode_rows(rows), owner)
         for peer, some in dropped.items():
             digests = b"".join(each.digest for each in some)
-            answers[peer] = free(peer).ask(DropTombstones, DropReply, 0, [each.rkey for each in some], digests)
+            answers[peer] = free(peer).ask(DropTombstones, DropReply, 0, [each.row_key for each in some], digests)
         for answer in answers.values():
             answer()
-        own = [(each.rkey, each.digest, None) for each, _ in copies if origin_of(key_of(each.rkey))]
+        own = [(each.row_key, each.digest, None) for each, _ in copies if origin_of(key_of(each.row_key))]
         self._local.drop(own, 0, lambda: None)
         if not (remainders or dropped):
             self._job.pause()
 
     def _replace_own(self, each: Candidate) -> Row | None:
         """Returns the row for the other copies, if this node's record is still the one that was compared."""
-        slot, rkey, store = each.slot, each.rkey, self._store
-        if self._store.find(slot, rkey) is None:  # A record that cannot be loaded stays cold.
-            wait(lambda then: self._loader.load(slot, rkey, then, lambda _failure: then()))
-        may_write = not (store.failed or store.overloaded or rkey in self._shared.proposals)
-        if not may_write or rkey[:BUCKET_BYTES] not in self._live:
+        slot, row_key, store = each.slot, each.row_key, self._store
+        if self._store.find(slot, row_key) is None:  # A record that cannot be loaded stays cold.
+            wait(lambda then: self._loader.load(slot, row_key, then, lambda _failure: then()))
+        may_write = not (store.failed or store.overloaded or row_key in self._shared.proposals)
+        if not may_write or row_key[:BUCKET_BYTES] not in self._live:
             return None
-        if (store.find(slot, rkey) or b"")[CHECKSUM] != each.digest:
+        if (store.find(slot, row_key) or b"")[CHECKSUM] != each.digest:
             return None
         self.reclaimed_bytes += each.size
         if MARK_DOT in each.dead.state.vector:
-            wait(lambda then: self._linearizable.settle(rkey, Then(then, lambda _failure: then())))
+            wait(lambda then: self._linearizable.settle(row_key, Then(then, lambda _failure: then())))
             return None
-        self._journal.store(slot, rkey, each.digest, remainder := each.dead.remainder(self._dots))
-        return slot, rkey, each.digest, remainder
+        self._journal.store(slot, row_key, each.digest, remainder := each.dead.remainder(self._dots))
+        return slot, row_key, each.digest, remainder
 
     def _writers(self, slot: int) -> Sequence[NodeId]:
         writers = self._topology.sets[self._topology.owner_set[slot]].writers
@@ -304,8 +306,8 @@ def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate
     """Yields the candidates in small groups, each of one incarnation of a bucket (T5)."""
     frames, shares = defaultdict[bytes, list[Candidate]](list), defaultdict[bytes, float](float)
     for each in candidates:
-        frames[prefix := each.rkey[:BUCKET_BYTES]].append(each)
-        shares[prefix] += max(each.weight / FRAME_KEYS, (each.size + len(each.rkey)) / FRAME_BYTES)
+        frames[prefix := each.row_key[:BUCKET_BYTES]].append(each)
+        shares[prefix] += max(each.weight / FRAME_KEYS, (each.size + len(each.row_key)) / FRAME_BYTES)
         if shares[prefix] >= factor:
             del shares[prefix]
             yield frames.pop(prefix)

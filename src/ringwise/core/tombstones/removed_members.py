@@ -41,25 +41,25 @@ class RemovedMembers(NodeProtocol):
     def is_full(self) -> bool:
         return len(self.waiting) >= WAITING_MAX
 
-    def add(self, rkey: bytes, state: IndexedCollection) -> None:
-        self.waiting.setdefault(rkey, _Run(state, range(state.removed.size)))
+    def add(self, row_key: bytes, state: IndexedCollection) -> None:
+        self.waiting.setdefault(row_key, _Run(state, range(state.removed.size)))
 
     def find(self, limit: int, then: Callable[[list[tuple[int, DeadRecord]], int], None]) -> None:
         """Looks at the next `limit` members. `then` gets those that are due, with their slots, and the number of all."""
         runs: dict[bytes, _Run] = {}
         left = limit
         while self.waiting and left:
-            state, ranks = self.waiting.pop(rkey := next(iter(self.waiting)))
-            if rkey[:BUCKET_BYTES] in self._live:
-                runs[rkey] = _Run(state, ranks[:left])
+            state, ranks = self.waiting.pop(row_key := next(iter(self.waiting)))
+            if row_key[:BUCKET_BYTES] in self._live:
+                runs[row_key] = _Run(state, ranks[:left])
                 if ranks[left:]:
-                    self.waiting[rkey] = _Run(state, ranks[left:])
+                    self.waiting[row_key] = _Run(state, ranks[left:])
                 left -= len(ranks[:left])
         found: list[tuple[int, DeadRecord]] = []
 
         def done(fault: PageUnreadable | None) -> None:
-            for rkey in runs if fault else ():  # the store has it repaired (S4), and they are due again later
-                self.waiting.pop(rkey, None)
+            for row_key in runs if fault else ():  # the store has it repaired (S4), and they are due again later
+                self.waiting.pop(row_key, None)
             then(found, limit - left)
 
         before = stamp_at(self._now.wall_ms - self._config.collect_after_ms)
@@ -67,8 +67,8 @@ class RemovedMembers(NodeProtocol):
 
 
 def _list_due(runs: dict[bytes, _Run], before: int, found: list[tuple[int, DeadRecord]]) -> None:
-    for rkey, (state, ranks) in runs.items():
-        slot = slot_of_row(rkey)
+    for row_key, (state, ranks) in runs.items():
+        slot = slot_of_row(row_key)
         for name, stamp in state.removal_stamps(ranks.start, ranks.stop):
             if stamp < before:
-                found.append((slot, (rkey, versions.digest_of_member(state, name), name)))
+                found.append((slot, (row_key, versions.digest_of_member(state, name), name)))

@@ -132,20 +132,20 @@ class TrackedKeys(NodeProtocol):
         self._watches += 1
         wanted: defaultdict[NodeId, list[bytes]] = defaultdict(list)
         for key in keys:
-            rkey, owners = bucket.row_key(key), self._owners_up(bucket.slot_of(key))
-            if (entry := self.entries.get(rkey)) is None:
-                entry = self.entries[rkey] = _Entry(self._watches, (), set())
-                self.items += extra_room_of(rkey)
+            row_key, owners = bucket.row_key(key), self._owners_up(bucket.slot_of(key))
+            if (entry := self.entries.get(row_key)) is None:
+                entry = self.entries[row_key] = _Entry(self._watches, (), set())
+                self.items += extra_room_of(row_key)
             self.items += tracker not in entry.trackers
             entry.trackers.add(tracker)
             if not owners:
-                self._unwatched.append(rkey)
+                self._unwatched.append(row_key)
             elif entry.owners != owners:
                 entry.owners = owners
                 for owner in owners:
-                    wanted[owner].append(rkey)
-        for owner, rkeys in wanted.items():
-            self._send(owner, rkeys)
+                    wanted[owner].append(row_key)
+        for owner, row_keys in wanted.items():
+            self._send(owner, row_keys)
         if self._unwatched or self.items > self.items_max:
             self._timer.wake()
 
@@ -157,12 +157,12 @@ class TrackedKeys(NodeProtocol):
     def _members_up(self) -> list[NodeId]:
         return list(filter(self._peers.is_up, self._topology.members))
 
-    def _send(self, node: NodeId, rkeys: list[bytes], prefixes: dict[int, list[bytes]] | None = None) -> None:
+    def _send(self, node: NodeId, row_keys: list[bytes], prefixes: dict[int, list[bytes]] | None = None) -> None:
         if not self._owners:
             self._session, self._up = self._clock.issue(), self._members_up()
         owner = self._owners.get(node) or self._owners.setdefault(node, _Owner(self._now.now_ms))
         owner.sent += 1
-        message = Watch(self._session, owner.sent, self._watches, self._now.wall_ms, rkeys, prefixes)
+        message = Watch(self._session, owner.sent, self._watches, self._now.wall_ms, row_keys, prefixes)
         if node == self._peers.me:
             self.watched.receive(node, message, partial(self._take, node))
         elif (link := self._peers.links.get(node)) is not None:
@@ -204,43 +204,43 @@ class TrackedKeys(NodeProtocol):
                 self._gather(node, change)
             elif change.watch == OF_EXPIRY:
                 self._note_expiry(change)
-            elif (entry := self.entries.get(change.rkey)) is not None and change.watch >= entry.since:
-                self._invalidate(change.rkey, [change.checksum])
+            elif (entry := self.entries.get(change.row_key)) is not None and change.watch >= entry.since:
+                self._invalidate(change.row_key, [change.checksum])
         self._send_invalidations()
         self._confirm()
 
     def _gather(self, node: NodeId, change: KeyChange) -> None:
         """Each report is followed by an invalidation, because a client may have read from this owner since the last one."""
-        gathered = self._gathered.setdefault(change.rkey, _Gathered(self._now.now_ms + GATHER_MS))
+        gathered = self._gathered.setdefault(change.row_key, _Gathered(self._now.now_ms + GATHER_MS))
         self._timer.at(gathered.until_ms)
         if gathered.checksums.setdefault(node, change.checksum) != change.checksum:  # it has changed twice
             gathered.checksums[node] = b""
-        if gathered.checksums.keys() >= set(self._owners_up(slot_of_row(change.rkey))):
-            self._end_gathering(change.rkey)
+        if gathered.checksums.keys() >= set(self._owners_up(slot_of_row(change.row_key))):
+            self._end_gathering(change.row_key)
 
-    def _end_gathering(self, rkey: bytes) -> None:
-        self._broadcast(rkey, self._gathered.pop(rkey).checksums.values())
+    def _end_gathering(self, row_key: bytes) -> None:
+        self._broadcast(row_key, self._gathered.pop(row_key).checksums.values())
 
     def _note_expiry(self, change: KeyChange) -> None:
         """Each owner finds it at another moment, but only when it is past by all clocks. So the first report is enough."""
-        if (expiry := (change.rkey, change.checksum)) not in self._expiries:
+        if (expiry := (change.row_key, change.checksum)) not in self._expiries:
             self._expiries[expiry] = None
-            self._broadcast(change.rkey, [change.checksum])
+            self._broadcast(change.row_key, [change.checksum])
             if len(self._expiries) > EXPIRIES_KEPT:
                 self._expiries.popitem(last=False)
 
-    def _broadcast(self, rkey: bytes, checksums: Collection[bytes]) -> None:
-        bucket, key = _bucket_of(rkey), key_of(rkey)
+    def _broadcast(self, row_key: bytes, checksums: Collection[bytes]) -> None:
+        bucket, key = _bucket_of(row_key), key_of(row_key)
         for tracker in self._with_prefixes:
             if key.startswith(tuple(tracker.prefixes)):
                 tracker.invalidate(bucket, key, checksums)
                 self._unsent[tracker] = None
 
-    def _invalidate(self, rkey: bytes, checksums: Collection[bytes] = (b"",)) -> None:
-        trackers = self.entries.pop(rkey).trackers
-        self.items -= len(trackers) + extra_room_of(rkey)
+    def _invalidate(self, row_key: bytes, checksums: Collection[bytes] = (b"",)) -> None:
+        trackers = self.entries.pop(row_key).trackers
+        self.items -= len(trackers) + extra_room_of(row_key)
         for tracker in filter(self.trackers.__contains__, trackers):
-            tracker.invalidate(_bucket_of(rkey), key_of(rkey), checksums)
+            tracker.invalidate(_bucket_of(row_key), key_of(row_key), checksums)
             self._unsent[tracker] = None
 
     def _send_invalidations(self) -> None:
@@ -295,8 +295,8 @@ class TrackedKeys(NodeProtocol):
             for node in list(self._owners):
                 self._send(node, [])
         self._evict()
-        for rkey in list(takewhile(lambda each: self._gathered[each].until_ms <= now_ms, self._gathered)):
-            self._end_gathering(rkey)
+        for row_key in list(takewhile(lambda each: self._gathered[each].until_ms <= now_ms, self._gathered)):
+            self._end_gathering(row_key)
         self._send_invalidations()
         if self.items > self.items_max:
             return SOON
@@ -305,13 +305,13 @@ class TrackedKeys(NodeProtocol):
 
     def _evict(self) -> None:
         unwatched, self._unwatched = self._unwatched, []
-        for rkey in filter(self.entries.__contains__, unwatched):
-            self._invalidate(rkey)
+        for row_key in filter(self.entries.__contains__, unwatched):
+            self._invalidate(row_key)
         for _ in range(max(EVICTED_AT_ONCE, (self.items - self.items_max) // 4)):
             if self.items <= self.items_max:
                 break
             self._invalidate(next(iter(self.entries)))
 
 
-def _bucket_of(rkey: bytes) -> int:
-    return int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])
+def _bucket_of(row_key: bytes) -> int:
+    return int.from_bytes(row_key[:BUCKET_NUMBER_BYTES])

@@ -20,7 +20,7 @@ from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import is_internal_key
-from ringwise.core.peers.chunks import rkeys_in
+from ringwise.core.peers.chunks import row_keys_in
 from ringwise.core.peers.messages import ANY_BUCKET, Changed, KeyChange, NodeId, Watch
 from ringwise.core.tracking.discard import Discarded
 
@@ -52,17 +52,17 @@ class _Watcher:
         self.sent += 1
         self.send(Changed(self.session, self.sent, self.received, changes))
 
-    def pop(self, rkey: bytes, checksum: bytes = b"") -> KeyChange:
-        number, due = self.keys.pop(rkey)
+    def pop(self, row_key: bytes, checksum: bytes = b"") -> KeyChange:
+        number, due = self.keys.pop(row_key)
         if due in self.expiring:
-            self.expiring[due].discard(rkey)
+            self.expiring[due].discard(row_key)
             if not self.expiring[due]:
                 del self.expiring[due]
-        return KeyChange(rkey, number, checksum)
+        return KeyChange(row_key, number, checksum)
 
-    def has_prefix_of(self, rkey: bytes) -> bool:
-        of_bucket = self.prefixes.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]), ())
-        key = key_of(rkey)
+    def has_prefix_of(self, row_key: bytes) -> bool:
+        of_bucket = self.prefixes.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]), ())
+        key = key_of(row_key)
         return key.startswith((*of_bucket, *self.prefixes.get(ANY_BUCKET, ()))) and not is_internal_key(key)
 
 
@@ -96,9 +96,9 @@ class WatchedKeys(NodeProtocol):
             watcher.prefixes_since_ms = watcher.prefixes_since_ms or self._now.certain_ms
         if message.prefixes is not None or message.number == 1:
             self._listen()
-        for rkey in message.rkeys:
-            self._add(watcher, rkey, message.watch, message.wall_ms)
-        if not message.rkeys:
+        for row_key in message.row_keys:
+            self._add(watcher, row_key, message.watch, message.wall_ms)
+        if not message.row_keys:
             watcher.report([])
 
     def _forget(self, node: NodeId) -> None:
@@ -113,66 +113,74 @@ class WatchedKeys(NodeProtocol):
         numbers = {each.number for each in self._buckets} if ANY_BUCKET in numbers else numbers
         self._shared.expiry_search.listen(self._note_expired, numbers)
 
-    def _add(self, watcher: _Watcher, rkey: bytes, number: int, wall_ms: int) -> None:
-        if rkey in watcher.keys:
-            self._end(watcher, rkey)
-        watcher.keys[rkey] = number, 0
+    def _add(self, watcher: _Watcher, row_key: bytes, number: int, wall_ms: int) -> None:
+        if row_key in watcher.keys:
+            self._end(watcher, row_key)
+        watcher.keys[row_key] = number, 0
         self._count += 1
         if self._count > KEYS_MAX:
             largest = max(self.watchers.values(), key=lambda each: len(each.keys))
             largest.report([self._end(largest, next(iter(largest.keys)))])
-        self._time_expiry(watcher, rkey, number, min(wall_ms, self._now.wall_ms), max(0, self._now.wall_ms - wall_ms))
+        self._time_expiry(
+            watcher, row_key, number, min(wall_ms, self._now.wall_ms), max(0, self._now.wall_ms - wall_ms)
+        )
 
-    def _end(self, watcher: _Watcher, rkey: bytes, checksum: bytes = b"") -> KeyChange:
+    def _end(self, watcher: _Watcher, row_key: bytes, checksum: bytes = b"") -> KeyChange:
         self._count -= 1
-        return watcher.pop(rkey, checksum)
+        return watcher.pop(row_key, checksum)
 
-    def _time_expiry(self, watcher: _Watcher, rkey: bytes, number: int, since_ms: int, ahead_ms: int) -> None:
+    def _time_expiry(self, watcher: _Watcher, row_key: bytes, number: int, since_ms: int, ahead_ms: int) -> None:
         """The watcher's clock may be `ahead_ms` behind this one. The key has to be gone by both."""
-        if watcher not in self.watchers.values() or watcher.keys.get(rkey) != (number, 0):
+        if watcher not in self.watchers.values() or watcher.keys.get(row_key) != (number, 0):
             return
-        slot = slot_of_row(rkey)
-        if (record := self._store.find(slot, rkey)) is None:
-            again = partial(self._time_expiry, watcher, rkey, number, since_ms, ahead_ms)
-            self._loader.load(slot, rkey, again, lambda _: self._give_up(watcher, rkey))
+        slot = slot_of_row(row_key)
+        if (record := self._store.find(slot, row_key)) is None:
+            again = partial(self._time_expiry, watcher, row_key, number, since_ms, ahead_ms)
+            self._loader.load(slot, row_key, again, lambda _: self._give_up(watcher, row_key))
         elif record and (next_ms := _next_expiry(record, since_ms)) < NEVER:
             due = max(self._expired_until, (next_ms + ahead_ms) // GRID_MS) + 1
-            watcher.keys[rkey] = number, due
-            watcher.expiring.setdefault(due, set()).add(rkey)
+            watcher.keys[row_key] = number, due
+            watcher.expiring.setdefault(due, set()).add(row_key)
             self._timer.after(due * GRID_MS - self._now.wall_ms)
 
-    def _give_up(self, watcher: _Watcher, rkey: bytes) -> None:
-        if watcher in self.watchers.values() and rkey in watcher.keys:
-            watcher.report([self._end(watcher, rkey)])
+    def _give_up(self, watcher: _Watcher, row_key: bytes) -> None:
+        if watcher in self.watchers.values() and row_key in watcher.keys:
+            watcher.report([self._end(watcher, row_key)])
 
     # -- changes
 
     def _note_stored(self, chunks: list[bytes]) -> None:
         """At the end of a turn, before any reply that tells of these records. HOT"""
-        rkeys = {rkey: None for chunk in chunks for rkey in rkeys_in(chunk) if rkey[:BUCKET_BYTES] in self._live}
+        row_keys = {
+            row_key: None for chunk in chunks for row_key in row_keys_in(chunk) if row_key[:BUCKET_BYTES] in self._live
+        }
         for watcher in list(self.watchers.values()):
-            watched = self._with_checksums(filter(watcher.keys.__contains__, rkeys))
-            changes = [self._end(watcher, rkey, checksum) for rkey, checksum in watched]
+            watched = self._with_checksums(filter(watcher.keys.__contains__, row_keys))
+            changes = [self._end(watcher, row_key, checksum) for row_key, checksum in watched]
             if watcher.prefixes:
-                matching = self._with_checksums(filter(watcher.has_prefix_of, rkeys))
-                changes += [KeyChange(rkey, OF_PREFIX, checksum) for rkey, checksum in matching]
+                matching = self._with_checksums(filter(watcher.has_prefix_of, row_keys))
+                changes += [KeyChange(row_key, OF_PREFIX, checksum) for row_key, checksum in matching]
             if changes:
                 watcher.report(changes)
 
-    def _with_checksums(self, rkeys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+    def _with_checksums(self, row_keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
         """A record that is gone was a collected tombstone, unless it may have been evicted."""
-        found = [(rkey, self._store.find(slot_of_row(rkey), rkey)) for rkey in rkeys]
+        found = [(row_key, self._store.find(slot_of_row(row_key), row_key)) for row_key in row_keys]
         return [
-            (rkey, bytes((record or b"")[CHECKSUM])) for rkey, record in found if record != b"" or is_memory_row(rkey)
+            (row_key, bytes((record or b"")[CHECKSUM]))
+            for row_key, record in found
+            if record != b"" or is_memory_row(row_key)
         ]
 
     def _note_expired(self, expired: list[tuple[int, bytes, Expired]], _done_ms: int) -> None:
         for watcher in list(self.watchers.values()):
             since_ms = watcher.prefixes_since_ms
             if found := [
-                (rkey, at_ms) for at_ms, rkey, _ in expired if at_ms >= since_ms and watcher.has_prefix_of(rkey)
+                (row_key, at_ms)
+                for at_ms, row_key, _ in expired
+                if at_ms >= since_ms and watcher.has_prefix_of(row_key)
             ]:
-                watcher.report([KeyChange(rkey, OF_EXPIRY, b"%d" % at_ms) for rkey, at_ms in found])
+                watcher.report([KeyChange(row_key, OF_EXPIRY, b"%d" % at_ms) for row_key, at_ms in found])
 
     def _report_expired(self) -> float:
         if not self.watchers:
@@ -184,8 +192,8 @@ class WatchedKeys(NodeProtocol):
         self._expired_until = last
         for watcher in list(self.watchers.values()):
             times = range(first, last + 1) if last - first < len(watcher.expiring) else sorted(watcher.expiring)
-            if rkeys := [rkey for due in times if due <= last for rkey in watcher.expiring.get(due, ())]:
-                watcher.report([self._end(watcher, rkey) for rkey in sorted(rkeys)])
+            if row_keys := [row_key for due in times if due <= last for row_key in watcher.expiring.get(due, ())]:
+                watcher.report([self._end(watcher, row_key) for row_key in sorted(row_keys)])
         ahead = range(last + 1, last + AHEAD)
         coming = [due for each in self.watchers.values() if each.expiring for due in ahead if due in each.expiring]
         return self._now.now_ms + min(coming, default=ahead.stop) * GRID_MS - self._now.wall_ms

@@ -76,7 +76,7 @@ class UsedSet:
             if (group := groups.get(name := bucket.group_of(key))) is None:
                 reserved = row_key if name == key else bucket.row_key(name)
                 group = groups[name] = Group(BulkGroup(reserved, slot, [], [], None), [])
-            group.sent.rkeys.append(row_key)
+            group.sent.row_keys.append(row_key)
             group.sent.checksums.append(record[CHECKSUM])
             if record and self._has_expired(record):
                 self._with_expired.add(row_key)

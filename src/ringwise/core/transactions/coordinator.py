@@ -281,8 +281,8 @@ class Attempt:
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
         """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
         run, bucket, key = self._transactions.routes.run, self._bucket, self._decision
-        rkey = self.terms.prefix + bucket.row_key(key)[BUCKET_BYTES:]  # The bucket may have been flushed since.
-        intent, commits = Intent(bucket.slot_of(key), rkey, is_synced, self._placement), None
+        row_key = self.terms.prefix + bucket.row_key(key)[BUCKET_BYTES:]  # The bucket may have been flushed since.
+        intent, commits = Intent(bucket.slot_of(key), row_key, is_synced, self._placement), None
         if not is_unknown:
             try:
                 commits = decide(run, bucket, intent, commits=True)
@@ -307,8 +307,8 @@ class Attempt:
 
     def checksum_of(self, key: bytes) -> bytes:
         """Returns that of the record which the commit has written, if its holder was asked for it. Otherwise it is empty."""
-        rkey = self._bucket.row_key(key)
-        return next((each.checksums[rkey] for each in self._prepared.values() if rkey in each.checksums), b"")
+        row_key = self._bucket.row_key(key)
+        return next((each.checksums[row_key] for each in self._prepared.values() if row_key in each.checksums), b"")
 
     def end(self) -> None:
         """Its parts let go. After a commit, these are the ones without changes."""

@@ -49,11 +49,15 @@ class OwnCopies(Drafts):
         bucket, find, rows, left = self.bucket, self._shared.store.find, self.rows, []
         for key in keys:
             if key not in rows:
-                slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
-                if self._repairs_all or (record := find(slot, rkey)) is None or (record and needs_conversion(record)):
+                slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
+                if (
+                    self._repairs_all
+                    or (record := find(slot, row_key)) is None
+                    or (record and needs_conversion(record))
+                ):
                     left.append(key)
                 else:
-                    rows[key] = slot, rkey, record
+                    rows[key] = slot, row_key, record
         at_once = FIRST_AT_ONCE
         while left and bytes_max > 0:
             some, left, at_once = left[:at_once], left[at_once:], min(2 * at_once, KEYS_AT_ONCE)
@@ -91,7 +95,7 @@ class OwnCopies(Drafts):
                 self.fetch((key,))
             except Failure as failure:  # It must not become the reply to one command.
                 raise Aborted(failure) from None
-        shared, (_, rkey, record) = self._shared, self.rows[key]
+        shared, (_, row_key, record) = self._shared, self.rows[key]
         draft = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
         draft.is_unbounded = True
         has_mark = record and is_linearizable(record)
@@ -99,7 +103,7 @@ class OwnCopies(Drafts):
             self.marks_some = draft.marks = True
         if has_mark or draft.marks:
             self.is_linearizable = True
-            self._keys.make_linearizable(draft, rkey)
+            self._keys.make_linearizable(draft, row_key)
         else:
             draft.stamp = shared.clock.issue() - self._lag
         return draft

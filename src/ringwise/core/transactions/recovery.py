@@ -42,8 +42,8 @@ def _verdict(run: Run, bucket: Bucket, key: bytes, step: Step, level: Level) -> 
 def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
     """Proposes a decision, and returns whether the agreed one is a commit. S7: a linearizable key is never evicted."""
     level = LINEARIZABLE if intent.is_synced or bucket.rules.evicts else STRONG
-    arguments = (int(commits), intent.rkey[:BUCKET_BYTES]) if bucket.outlasts_flushes else (int(commits),)
-    return _verdict(run, bucket, key_of(intent.rkey), Step(DECIDE, arguments), level)
+    arguments = (int(commits), intent.row_key[:BUCKET_BYTES]) if bucket.outlasts_flushes else (int(commits),)
+    return _verdict(run, bucket, key_of(intent.row_key), Step(DECIDE, arguments), level)
 
 
 def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
@@ -63,7 +63,7 @@ def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> b
         try:
             return resolve(run, bucket, intent)
         except Failure:
-            if intent.rkey[:BUCKET_BYTES] not in shared.buckets.live:  # T5: nobody can find out any more.
+            if intent.row_key[:BUCKET_BYTES] not in shared.buckets.live:  # T5: nobody can find out any more.
                 raise UnknownOutcome(2, 1, WHOLE_OR_NOT) from None
             if has_failed:
                 _wait_for_majority(shared, intent.slot, began_ms)

@@ -53,14 +53,14 @@ def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> Non
     """Waits on a fiber, and may raise a Failure."""
     level, groups = level_named(terms.level), dict[bytes, Group]()
     rows = [(bucket.slot_of(key), bucket.row_key(key)) for key in keys]
-    for key, (slot, rkey), record in zip(keys, rows, tools.shared.loader.records_of(rows), strict=True):
+    for key, (slot, row_key), record in zip(keys, rows, tools.shared.loader.records_of(rows), strict=True):
         name = bucket.row_key(bucket.group_of(key))
         sent = groups.setdefault(name, Group(BulkGroup(name, slot, [], [], None), [])).sent
-        sent.rkeys.append(rkey)
+        sent.row_keys.append(row_key)
         sent.checksums.append(UNKNOWN if needs_conversion(record) else record[CHECKSUM])
 
     def read(group: Group, then: Callable[[object], None]) -> None:
-        own = [*map(key_of, group.sent.rkeys)]
+        own = [*map(key_of, group.sent.row_keys)]
         tools.updates.run(
             own[0], _Reading(READ_LATEST, (), own[0], True, keys=own), level, _Here(then, then), 0, bucket
         )

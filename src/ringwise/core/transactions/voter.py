@@ -36,7 +36,7 @@ class Grip:
     names: dict[bytes, None] = field(default_factory=dict)
     id: int = BULK_ID
 
-    def granted(self, slot: int, rkey: bytes) -> None:
+    def granted(self, slot: int, row_key: bytes) -> None:
         raise AssertionError("it takes only free groups")
 
     def lapse(self) -> None:
@@ -58,11 +58,11 @@ class Voter(NodeProtocol):
         """
         if not self._acceptor.is_loaded:
             wait(self._acceptor.when_loaded)
-        records = self._loader.records_of([(group.slot, rkey) for group in groups for rkey in group.rkeys])
+        records = self._loader.records_of([(group.slot, row_key) for group in groups for row_key in group.row_keys])
         checksums, end, unfit = [record[CHECKSUM] for record in records], 0, []
         taken = vote.groups if (vote := self._acceptor.joint.by_ballot.get(ballot)) else ()
         for at, group in enumerate(groups):
-            start, end = end, end + len(group.rkeys)
+            start, end = end, end + len(group.row_keys)
             is_same = checksums[start:end] == group.checksums or self._is_filling(group.slot)
             if not (is_same and (group.name in taken or self._is_available(group, ballot))):
                 unfit.append(at)
@@ -85,7 +85,7 @@ class Voter(NodeProtocol):
         grip.names.update({each.name: None for each in groups if each.intent is not None})
         for each in groups:
             if each.intent == b"" and not acceptor.is_open(each.name):
-                terms = grip.ballot, each.rkeys, grip.is_synced, grip.scope, is_near
+                terms = grip.ballot, each.row_keys, grip.is_synced, grip.scope, is_near
                 votes = acceptor.promise(each.name, each.slot, *terms)
                 if grip.peer != self._peers.me:
                     acceptor.log_open(votes)

@@ -147,7 +147,7 @@ class PartVoting:
             frame.groups.append(group)
             frame.sent.append(group.sent)
             frame.size += (length := len(group.sent.intent or group.sent.name))
-            keys, size = keys + len(group.sent.rkeys), size + length
+            keys, size = keys + len(group.sent.row_keys), size + length
         if frames:
             yield [*frames.values()]
 

@@ -47,21 +47,21 @@ class FetchResponder(NodeProtocol):
         self._compared: dict[tuple[bytes, bytes], tuple[bytes, float]] = {}
         self._timer = self._timers.add(self._drop_old)
 
-    def goes_by_ranges(self, rkey: bytes, record: bytes) -> bool:
+    def goes_by_ranges(self, row_key: bytes, record: bytes) -> bool:
         """If the record of either node says so."""
-        return may_have_pages(rkey) and reconciliation.is_worth_ranges(record)
+        return may_have_pages(row_key) and reconciliation.is_worth_ranges(record)
 
     def serve(self, link: Link, message: Fetch) -> None:
         """Sends a page of the changes that the peer lacks."""
-        slot, rkey = message.slot, message.rkey
+        slot, row_key = message.slot, message.row_key
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
-        if rkey[:BUCKET_BYTES] not in self._live:
+        if row_key[:BUCKET_BYTES] not in self._live:
             refusal = refusal or messages.STALE
         if refusal:
             self._reply(link, message, b"", refusal)
             return
-        key = rkey, message.asked
-        local, kept = self._named_in(message) or self._store.find(slot, rkey), self._supplements.get(key)
+        key = row_key, message.asked
+        local, kept = self._named_in(message) or self._store.find(slot, row_key), self._supplements.get(key)
         if kept is not None:
             # All nodes without a copy ask the same question. A later one must not get the state of an earlier time.
             if message.start or not kept.is_sent or (local and local[:CHECKSUM_BYTES] == kept.checksum):
@@ -72,10 +72,10 @@ class FetchResponder(NodeProtocol):
             del self._supplements[key]
         if local is None:
             refuse = partial(self._reply, link, message, b"", messages.DAMAGED)
-            self._loader.load(slot, rkey, partial(self.serve, link, message), lambda _error: refuse())
+            self._loader.load(slot, row_key, partial(self.serve, link, message), lambda _error: refuse())
         elif local[:CHECKSUM_BYTES] == message.asked[:CHECKSUM_BYTES]:
             self._reply(link, message, b"")
-        elif not (isinstance(local, rows.IndexedCollection) or self.goes_by_ranges(rkey, local)):
+        elif not (isinstance(local, rows.IndexedCollection) or self.goes_by_ranges(row_key, local)):
             try:
                 self._reply(link, message, encoded(local))
             except PageUnreadable:
@@ -94,18 +94,18 @@ class FetchResponder(NodeProtocol):
         """The state that a comparison is about, if this node still has it."""
         if (about := reconciliation.ranges_in(message.asked)) is None:
             return b""
-        key = message.rkey, about.state
+        key = message.row_key, about.state
         return self._compared[key][0] if key in self._compared else b""
 
     def _job_for(self, message: Fetch, local: bytes) -> Callable[[], bytes]:
         """What makes the answer."""
         about = reconciliation.ranges_in(message.asked)
-        if about is None and not self.goes_by_ranges(message.rkey, local):
+        if about is None and not self.goes_by_ranges(message.row_key, local):
             assert isinstance(local, rows.IndexedCollection)
             return partial(supplement, local, collection_sync.progress_in(message.asked))
         about = about or reconciliation.AboutRanges()
-        state, _ = self._compared.pop((message.rkey, about.state), (local, 0.0))
-        key = message.rkey, state[:CHECKSUM_BYTES]
+        state, _ = self._compared.pop((message.row_key, about.state), (local, 0.0))
+        key = message.row_key, state[:CHECKSUM_BYTES]
         if len(self._compared) >= COMPARED_MAX:
             del self._compared[next(iter(self._compared))]
         self._compared[key] = state, self._now.now_ms

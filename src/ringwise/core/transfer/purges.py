@@ -26,7 +26,7 @@ from ringwise.core.transfer.catch_up import CatchUp
 @dataclass(slots=True)
 class _Purge:
     slot: int
-    rkey: bytes
+    row_key: bytes
     wall_ms: int
     unasked: list[NodeId]
     answered: list[NodeId]
@@ -41,31 +41,31 @@ class Purges(NodeProtocol):
         self._running: set[bytes] = set()  # row keys
 
     def begin_wanted(self) -> None:
-        for slot, rkey in self._store.take_unpurged():
-            self._begin(slot, rkey)
+        for slot, row_key in self._store.take_unpurged():
+            self._begin(slot, row_key)
 
-    def drop_replaced_types(self, slot: int, rkey: bytes) -> None:
+    def drop_replaced_types(self, slot: int, row_key: bytes) -> None:
         """Does nothing while an owner is down."""
         if all(owner == self._peers.me or self._peers.is_up(owner) for owner in self._writers(slot)):
-            self._begin(slot, rkey)
+            self._begin(slot, row_key)
 
-    def _begin(self, slot: int, rkey: bytes) -> None:
+    def _begin(self, slot: int, row_key: bytes) -> None:
         me = self._peers.me
-        if rkey not in self._running and self._topology.stores(me, slot):
-            self._running.add(rkey)
-            self._go_on(_Purge(slot, rkey, self._now.slowest_ms, self._peers.up(self._writers(slot)), [me]))
+        if row_key not in self._running and self._topology.stores(me, slot):
+            self._running.add(row_key)
+            self._go_on(_Purge(slot, row_key, self._now.slowest_ms, self._peers.up(self._writers(slot)), [me]))
 
     def _go_on(self, purge: _Purge) -> None:
-        slot, rkey = purge.slot, purge.rkey
+        slot, row_key = purge.slot, purge.row_key
         if purge.unasked:
             owner = purge.unasked.pop()
-            bring = partial(self._catch_up.bring, owner, slot, rkey)
+            bring = partial(self._catch_up.bring, owner, slot, row_key)
             # Twice, because the first call may only join a question that was sent before the purge began.
             bring(lambda _state: bring(partial(self._brought, purge, owner)))
         else:
             knows_all = all(owner in purge.answered for owner in self._writers(slot))
             wall_ms = purge.wall_ms if knows_all else 0
-            self._catch_up.purge(slot, rkey, wall_ms, lambda _state: self._running.remove(rkey))
+            self._catch_up.purge(slot, row_key, wall_ms, lambda _state: self._running.remove(row_key))
 
     def _writers(self, slot: int) -> Sequence[NodeId]:
         return self._topology.sets[self._topology.owner_set[slot]].writers

@@ -54,12 +54,12 @@ class _Assembled(NamedTuple):
     is_complete: bool
 
 
-def in_parts(rkey: bytes, record: bytes) -> Iterator[bytes] | None:
+def in_parts(row_key: bytes, record: bytes) -> Iterator[bytes] | None:
     """The batches for a collection that owners store in pages; None for any other record. Earlier releases stored it whole."""
-    if size_of(record) <= head.INLINE_BYTES_MAX or not may_have_pages(rkey):
+    if size_of(record) <= head.INLINE_BYTES_MAX or not may_have_pages(row_key):
         return None
     state = head.collection_in(record := indexed_if_large(record))
-    return parts_of(rkey, record) if state is not None and state.rows.size else None
+    return parts_of(row_key, record) if state is not None and state.rows.size else None
 
 
 class RestoreReceiver(NodeProtocol):
@@ -131,20 +131,20 @@ class RestoreReceiver(NodeProtocol):
         if refusal is None:
             self._clock.follow(batch.stamp, self._now.wall_ms)
             for rows in batch.unlogged:
-                for at in self._store.take(rows.slots, rows.rkeys, rows.records, True):
-                    self._replace(rows.slots[at], rows.rkeys[at], rows.records[at])
+                for at in self._store.take(rows.slots, rows.row_keys, rows.records, True):
+                    self._replace(rows.slots[at], rows.row_keys[at], rows.records[at])
             for row in batch.logged:
                 self._replace(*row)
         done(refusal)
 
-    def _replace(self, slot: int, rkey: bytes, record: bytes, chunk: bytes = b"") -> None:
-        present = self._store.find(slot, rkey)
-        self._journal.store(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record, chunk=chunk)
+    def _replace(self, slot: int, row_key: bytes, record: bytes, chunk: bytes = b"") -> None:
+        present = self._store.find(slot, row_key)
+        self._journal.store(slot, row_key, None if present is None else present[:CHECKSUM_BYTES], record, chunk=chunk)
 
     def _take_part(
         self, backup: str, done: Callable[[Failure | None], None], assembly: Assembly, is_complete: bool
     ) -> None:
-        slot = slot_of_row(rkey := assembly.head.rkey)
+        slot = slot_of_row(row_key := assembly.head.row_key)
 
         def keep(trees: Sequence[Tree] | BaseException) -> None:
             self._checking = False
@@ -156,17 +156,17 @@ class RestoreReceiver(NodeProtocol):
                 if is_complete:
                     record, self._assembly = self._assembly.record(), None
                     self._clock.follow(assembly.stamp, self._now.wall_ms)
-                    self._replace(slot, rkey, record)
+                    self._replace(slot, row_key, record)
             done(refusal)
 
         bytes_max = min(self._config.memtable_bytes, LOGGED_BYTES_MAX if is_complete else STAGED_BYTES_MAX)
-        if refusal := self._refusal(backup) or self._misfit([slot], [rkey[:BUCKET_BYTES]], assembly.stamp):
+        if refusal := self._refusal(backup) or self._misfit([slot], [row_key[:BUCKET_BYTES]], assembly.stamp):
             done(refusal)
-        elif not (self._store.writes_pages and may_have_pages(rkey)):
+        elif not (self._store.writes_pages and may_have_pages(row_key)):
             done(Refused("this bucket stores no pages, so its collections have to come whole"))
         elif assembly.memory_bytes > bytes_max:
             self._checking = True
-            self._store.stage(slot, rkey, assembly.trees, keep)
+            self._store.stage(slot, row_key, assembly.trees, keep)
         else:
             keep(assembly.trees)
 
@@ -187,22 +187,22 @@ def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Ass
     by_bucket: defaultdict[bytes, Chunk] = defaultdict(lambda: Chunk([], [], [], []))
     logged, slots = [], set()
     stamp = max([check_record(record) for _, record in batch], default=0)
-    for rkey, record in batch:
-        _check_row_key(rkey)
-        slots.add(slot := slot_of_row(rkey))
-        rows = by_bucket[rkey[:BUCKET_BYTES]]
+    for row_key, record in batch:
+        _check_row_key(row_key)
+        slots.add(slot := slot_of_row(row_key))
+        rows = by_bucket[row_key[:BUCKET_BYTES]]
         if record[FORM_AT] == PLAIN or ((kept := indexed_if_large(record)) is record and is_ordinary_state(record)):
             rows.slots.append(slot)
-            rows.rkeys.append(rkey)
+            rows.row_keys.append(row_key)
             rows.records.append(record)
         else:
-            logged.append((slot, rkey, kept, encode_rows([(slot, rkey, b"", record)])))
+            logged.append((slot, row_key, kept, encode_rows([(slot, row_key, b"", record)])))
     return _Batch([rows for rows in by_bucket.values() if rows.slots], logged, slots, set(by_bucket), stamp)
 
 
 def _assembled(part: Part, assembly: Assembly | None) -> _Assembled:
     if part.head is not None:
-        _check_row_key(part.head.rkey)
+        _check_row_key(part.head.row_key)
         assembly = Assembly.of(part.head)
     if assembly is None:
         raise RecordDamaged("this node lacks the first parts of a collection; has it restarted?")
@@ -210,6 +210,6 @@ def _assembled(part: Part, assembly: Assembly | None) -> _Assembled:
     return _Assembled(assembly, part.is_last and bool(assembly.record()))
 
 
-def _check_row_key(rkey: bytes) -> None:
-    if len(rkey) < KEY_AT or len(rkey) != KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1]):
+def _check_row_key(row_key: bytes) -> None:
+    if len(row_key) < KEY_AT or len(row_key) != KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1]):
         raise RecordDamaged("its row key has a wrong length")

@@ -50,7 +50,7 @@ _decode_row = msgpack.Decoder(Row).decode
 
 
 class _Head(Struct, array_like=True, frozen=True):
-    rkey: bytes
+    row_key: bytes
     checksum: bytes  # of the whole record
     content_types: list[str]
     rest: bytes  # the record without the members
@@ -63,14 +63,14 @@ class Part(Struct, frozen=True):
     is_last: bool
 
 
-def parts_of(rkey: bytes, record: bytes) -> Iterator[bytes]:
+def parts_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
     """Of a record with a large collection. Raises PageUnreadable."""
     state = collection_in(record)
     assert state is not None
     if sorted_set := state.by_type.get(SORTED.entry):
         sorted_set.in_order()
     rest = conversion.with_state(record, records.encode(state.with_siblings(list(state.others))))
-    head: _Head | None = _Head(rkey, record[CHECKSUM], list(state.by_type), rest, sorted(state.progress.missing))
+    head: _Head | None = _Head(row_key, record[CHECKSUM], list(state.by_type), rest, sorted(state.progress.missing))
     part, size = Part(head, [], False), 0
     for number, tree in enumerate(state.trees):
         for keys, values in tree.runs(0, tree.size):

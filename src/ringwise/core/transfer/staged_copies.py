@@ -38,7 +38,7 @@ NextPart: TypeAlias = StagePart | AmendStaged
 class _Copy:
     bucket: Bucket
     slot: int
-    rkey: bytes
+    row_key: bytes
     name: bytes  # of its body in the bucket
     growing: Growing
     used_ms: float = 0.0
@@ -70,8 +70,8 @@ class StagedCopies(NodeProtocol):
         """The sender repeats a message that gets no answer."""
         if message.epoch > self._topology.epoch:
             return
-        bucket = self._buckets.get(int.from_bytes(message.rkey[:BUCKET_NUMBER_BYTES]))
-        if bucket is None or not bucket.has_pages or message.rkey[:BUCKET_BYTES] not in self._live:
+        bucket = self._buckets.get(int.from_bytes(message.row_key[:BUCKET_NUMBER_BYTES]))
+        if bucket is None or not bucket.has_pages or message.row_key[:BUCKET_BYTES] not in self._live:
             reply(messages.STALE)
         elif isinstance(message, FindStaged):
             self._find(message, reply)
@@ -85,7 +85,7 @@ class StagedCopies(NodeProtocol):
     def _take(self, bucket: Bucket, message: NextPart, reply: Reply) -> None:
         actor = message.actor
         if not message.number and actor not in self._copies and (start := self._start_of(bucket, message)):
-            self._copies[actor] = _Copy(bucket, message.slot, message.rkey, bucket.row_key(actor), start)
+            self._copies[actor] = _Copy(bucket, message.slot, message.row_key, bucket.row_key(actor), start)
             self._timer.after(LOOK_MS)
         if (copy := self._copies.get(actor)) is None or message.number > copy.count:
             reply(messages.LACKING)
@@ -102,7 +102,7 @@ class StagedCopies(NodeProtocol):
         if isinstance(message, StagePart):
             return Growing.empty(message.role)
         earlier = self._copies.get(message.earlier)
-        if earlier is None or earlier.rkey != message.rkey:  # the bucket may have been flushed
+        if earlier is None or earlier.row_key != message.row_key:  # the bucket may have been flushed
             return None
         return earlier.growing if earlier.name in bucket.staged else None
 
@@ -114,7 +114,7 @@ class StagedCopies(NodeProtocol):
         is_full = sum(each.memory_bytes for each in self._copies.values()) > room
         has_share = copy.memory_bytes * len(self._copies) > room
         if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.part.is_last else is_full and has_share:
-            self._store.stage(copy.slot, copy.rkey, growing.trees, partial(self._stored, copy, message, reply))
+            self._store.stage(copy.slot, copy.row_key, growing.trees, partial(self._stored, copy, message, reply))
         else:
             self._keep(copy, message, reply)
 
@@ -140,32 +140,36 @@ class StagedCopies(NodeProtocol):
 
     # -- bodies
 
-    def _bodies(self, rkey: bytes) -> list[IndexedCollection]:
+    def _bodies(self, row_key: bytes) -> list[IndexedCollection]:
         """Those that are complete, for this key."""
-        own = [each.bucket.staged.get(each.name) for each in self._copies.values() if each.rkey == rkey]
+        own = [each.bucket.staged.get(each.name) for each in self._copies.values() if each.row_key == row_key]
         return list(filter(None, own))
 
-    def next_body(self, rkey: bytes, record: bytes) -> IndexedCollection | None:
+    def next_body(self, row_key: bytes, record: bytes) -> IndexedCollection | None:
         """One that the record has not seen. A peer whose state is far from the record has probably just placed it."""
         state = state_of(record)
-        return next((body for body in self._bodies(rkey) if body.rows and not versions.has_seen_all(state, body)), None)
+        return next(
+            (body for body in self._bodies(row_key) if body.rows and not versions.has_seen_all(state, body)), None
+        )
 
-    def resolve(self, rkey: bytes, stub: bytes) -> IndexedCollection | None:
+    def resolve(self, row_key: bytes, stub: bytes) -> IndexedCollection | None:
         """The state that a stub stands for, if this node has its body."""
-        states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(rkey))
+        states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(row_key))
         return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
 
-    def has_result(self, rkey: bytes, stub: bytes) -> bool:
+    def has_result(self, row_key: bytes, stub: bytes) -> bool:
         """Whether the record in memory, ordinary or linearizable, has all of the state that a stub stands for."""
-        return collection_sync.has_all(state_of(self._store.find(slot_of_row(rkey), rkey) or b""), stub)
+        return collection_sync.has_all(state_of(self._store.find(slot_of_row(row_key), row_key) or b""), stub)
 
     def _find(self, message: FindStaged, reply: Reply) -> None:
-        slot, rkey, stub = message.slot, message.rkey, message.stub
-        if self._store.find(slot, rkey) is None:
-            self._loader.load(slot, rkey, partial(self._find, message, reply), lambda _error: reply(messages.DAMAGED))
+        slot, row_key, stub = message.slot, message.row_key, message.stub
+        if self._store.find(slot, row_key) is None:
+            self._loader.load(
+                slot, row_key, partial(self._find, message, reply), lambda _error: reply(messages.DAMAGED)
+            )
         else:
-            has_it = self.resolve(rkey, stub) or self.has_result(rkey, stub)
-            reply(0 if has_it or self._is_proposed(rkey) else messages.LACKING)
+            has_it = self.resolve(row_key, stub) or self.has_result(row_key, stub)
+            reply(0 if has_it or self._is_proposed(row_key) else messages.LACKING)
 
     def _drop_ended(self) -> float:
         """Drops the copies that were placed, or given up."""
@@ -176,7 +180,7 @@ class StagedCopies(NodeProtocol):
         return self._now.now_ms + LOOK_MS if self._copies else inf
 
     def _is_placed(self, actor: bytes, copy: _Copy) -> bool:
-        record = self._store.find(copy.slot, copy.rkey) if copy.name in copy.bucket.staged else None
+        record = self._store.find(copy.slot, copy.row_key) if copy.name in copy.bucket.staged else None
         return record is not None and versions.seen_dots(record).has_actor(actor)
 
     def _drop(self, actor: bytes) -> None:

@@ -36,7 +36,9 @@ STIRRED = 0  # as the ticket of a Wake: the key has no members, but a command wo
 
 def digest_of(line: Line) -> int:
     """That of several lines is the exclusive or of theirs."""
-    return line.length and xxh3_64_intdigest(b"%b %d %d %b" % (line.role.encode(), line.ticket, line.length, line.rkey))
+    return line.length and xxh3_64_intdigest(
+        b"%b %d %d %b" % (line.role.encode(), line.ticket, line.length, line.row_key)
+    )
 
 
 def send_lines(peers: Peers, by_node: dict[NodeId, list[Line]], message: type[Awaiting | Wake]) -> None:
@@ -78,40 +80,40 @@ class AwaitedKeys(NodeProtocol):
 
     def moved(self) -> list[bytes]:
         """The keys at which `$` may mean another id than that of their lines."""
-        return [*self.changed, *(rkey for rkey, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
+        return [*self.changed, *(row_key for row_key, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
 
     def note(self, node: NodeId, lines: list[Line]) -> None:
         for line in lines:
             self._forget(node, line)
             if line.length and (line.role in KINDS or line.role.startswith(or_stream.ROW)):
-                self.heard.setdefault(line.rkey, {})[node, line.role] = _Heard(line, self._now.now_ms)
+                self.heard.setdefault(line.row_key, {})[node, line.role] = _Heard(line, self._now.now_ms)
                 self._digests[node] = self._digests.get(node, 0) ^ digest_of(line)
-            if line.rkey in self.heard:
-                self._look_at(line.rkey)
+            if line.row_key in self.heard:
+                self._look_at(line.row_key)
         self._timer.at(self._review_ms)
 
-    def _look_at(self, rkey: bytes) -> None:
-        self.changed[rkey] = None
+    def _look_at(self, row_key: bytes) -> None:
+        self.changed[row_key] = None
         self._turn.asked |= turn_end.WAITERS
 
     def _forget(self, node: NodeId, line: Line) -> None:
-        heard = self.heard.get(line.rkey, {})
+        heard = self.heard.get(line.row_key, {})
         if before := heard.pop((node, line.role), None):
             if digest := self._digests.pop(node, 0) ^ digest_of(before.line):
                 self._digests[node] = digest
             if not heard:
-                del self.heard[line.rkey]
-                self._moves_ms.pop(line.rkey, None)
-                self._unsettled.pop(line.rkey, None)
+                del self.heard[line.row_key]
+                self._moves_ms.pop(line.row_key, None)
+                self._unsettled.pop(line.row_key, None)
 
-    def is_spoken_for(self, slot: int, rkey: bytes, role: str) -> bool:
+    def is_spoken_for(self, slot: int, row_key: bytes, role: str) -> bool:
         """Whether the key has members here, and all of them are for commands that wait."""
-        earlier = sum(line.length for _, line in self._lines_for(rkey) if line.role == role)
-        return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, rkey) or b""), role) <= earlier
+        earlier = sum(line.length for _, line in self._lines_for(row_key) if line.role == role)
+        return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, row_key) or b""), role) <= earlier
 
-    def _lines_for(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
+    def _lines_for(self, row_key: bytes) -> list[tuple[NodeId, Line]]:
         """Of the nodes that are up."""
-        return [(node, each.line) for (node, _), each in self.heard.get(rkey, {}).items() if self._peers.is_up(node)]
+        return [(node, each.line) for (node, _), each in self.heard.get(row_key, {}).items() if self._peers.is_up(node)]
 
     def _count(self, state: bytes, role: str) -> int:
         wall_ms = self._now.wall_ms
@@ -123,46 +125,48 @@ class AwaitedKeys(NodeProtocol):
         by_node: defaultdict[NodeId, list[Line]] = defaultdict(list)
         changed = list(self.changed)
         self.changed.clear()
-        for rkey in changed:
-            if rkey in self.heard and rkey[:BUCKET_BYTES] in self._live:
-                for node, line in self._to_wake(rkey):
+        for row_key in changed:
+            if row_key in self.heard and row_key[:BUCKET_BYTES] in self._live:
+                for node, line in self._to_wake(row_key):
                     by_node[node].append(line)
         own = by_node.pop(self._peers.me, [])
         send_lines(self._peers, by_node, Wake)
         self._wake_own(own)
 
-    def _to_wake(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
-        slot = next(iter(self.heard[rkey].values())).line.slot
-        record, self._moves_ms[rkey] = self._store.find(slot, rkey), 0
+    def _to_wake(self, row_key: bytes) -> list[tuple[NodeId, Line]]:
+        slot = next(iter(self.heard[row_key].values())).line.slot
+        record, self._moves_ms[row_key] = self._store.find(slot, row_key), 0
         if record is None:  # if it cannot be loaded, the other owners wake, and this one tries again in a second
-            self._unsettled[rkey] = None
-            self._loader.load(slot, rkey, partial(self._look_at, rkey), lambda _error: None)
+            self._unsettled[row_key] = None
+            self._loader.load(slot, row_key, partial(self._look_at, row_key), lambda _error: None)
             return []
-        state, lines = state_of(record), self._lines_for(rkey)
+        state, lines = state_of(record), self._lines_for(row_key)
         of_streams = [each for each in lines if each[1].role not in KINDS]
         others = [each for each in lines if each[1].role in KINDS]
         try:
-            self._note_end(rkey, state)
-            return self._for_entries(rkey, record, of_streams) + self._for_members(rkey, record, others)
+            self._note_end(row_key, state)
+            return self._for_entries(row_key, record, of_streams) + self._for_members(row_key, record, others)
         except PageUnreadable:
-            self._unsettled[rkey] = None
+            self._unsettled[row_key] = None
             return []
 
-    def _note_end(self, rkey: bytes, state: bytes) -> None:
-        roles = {role for _, role in self.heard[rkey] if or_stream.is_for_all(role)}
+    def _note_end(self, row_key: bytes, state: bytes) -> None:
+        roles = {role for _, role in self.heard[row_key] if or_stream.is_for_all(role)}
         stream = or_stream.stream_in(state, self._now.wall_ms) if roles else None
         if not roles or (stream is not None and roles == {or_stream.wanted_after(stream.head().last)}):
-            del self._moves_ms[rkey]
+            del self._moves_ms[row_key]
             if roles and self._now.wall_ms < (ends_ms := lifetime(state).ends_ms) < NEVER:
-                self._moves_ms[rkey] = ends_ms
+                self._moves_ms[row_key] = ends_ms
 
-    def _for_entries(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+    def _for_entries(
+        self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
+    ) -> list[tuple[NodeId, Line]]:
         """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
         state, wall_ms, wanted = state_of(record), self._now.wall_ms, {line.role for _, line in lines}
         roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
         stirs = bool(lines) and (needs_conversion(record) or or_stream.stream_in(state, wall_ms) is None)
         if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):
-            self._unsettled[rkey] = None
+            self._unsettled[row_key] = None
         stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if stirs and line.role not in roles]
         woken = {}
         for node, line in sorted(lines, key=lambda each: each[1].ticket, reverse=True):
@@ -170,12 +174,14 @@ class AwaitedKeys(NodeProtocol):
                 woken[line.role, or_stream.is_for_all(line.role) and node] = node, line
         return [*woken.values(), *stirred]
 
-    def _for_members(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+    def _for_members(
+        self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
+    ) -> list[tuple[NodeId, Line]]:
         if not lines:
             return []
         if not (state := state_of(record)) or versions.visible_version(state, self._now.wall_ms) is None:
             return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if needs_conversion(record) else []
-        self._unsettled[rkey] = None
+        self._unsettled[row_key] = None
         roles = {role for role in {line.role for _, line in lines} if self._count(state, role)}
         served = [(line.ticket, node, line) for node, line in lines if line.role in roles]
         stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if line.role not in roles]
@@ -186,8 +192,8 @@ class AwaitedKeys(NodeProtocol):
         if self._now.now_ms < self._review_ms:
             return self._review_ms if self.heard else inf
         self._review_ms = self._now.now_ms + TELL_MS
-        for rkey in self._unsettled:
-            self._look_at(rkey)
+        for row_key in self._unsettled:
+            self._look_at(row_key)
         self._unsettled.clear()
         old_ms = self._now.now_ms - FORGET_MS
         doubtful = {node for node in self._digests if self._agreed_ms.get(node, -inf) <= old_ms}

@@ -81,7 +81,7 @@ class Bundling(NodeProtocol):
             if lone == LONE_BUNDLES_MAX:
                 self._forget(sent.name)
         key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
-        has_write = any(row_key in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
+        has_write = any(row_key in each.row_keys for each in self._keys.writes.batches.sent.values() if each.blind)
         if not self._is_for_another(sent.bucket.slot_of(key)):
             self._run_here(key, bundle, sent.level, sent, 0, sent.bucket)
         elif has_write or not self._forwarding.send_with_receipt(key, bundle, sent.level, sent, sent.bucket):

@@ -139,9 +139,9 @@ class Waiters(NodeProtocol):
         return True
 
     def _take_answer(self, owner: NodeId, number: int, moved: list[bytes]) -> None:
-        question, rkeys = self._questions[number], {*moved, *self._owned.moved()}
+        question, row_keys = self._questions[number], {*moved, *self._owned.moved()}
         question.agreed |= {owner, self._peers.me}
-        if rkeys and any(line.wanted[1] in rkeys for line in question.lines):
+        if row_keys and any(line.wanted[1] in row_keys for line in question.lines):
             self._questions.pop(number).then(False)
         elif all(len(question.agreed.intersection(some)) > len(some) // 2 for some in question.owners):
             self._questions.pop(number).then(True)
@@ -194,8 +194,8 @@ class Waiters(NodeProtocol):
 
     def _wake(self, woken: list[Line]) -> None:
         """Each owner sends it, so the later ones may name a ticket that was served already."""
-        for slot, rkey, role, ticket, _ in woken:
-            if (line := self._lines.get((slot, rkey, role))) is None:
+        for slot, row_key, role, ticket, _ in woken:
+            if (line := self._lines.get((slot, row_key, role))) is None:
                 continue
             self._end_quiet(line)
             if ticket == STIRRED:

@@ -85,14 +85,16 @@ def live_records(machine: Machine) -> dict[bytes, bytes]:
     for layer in reversed(node.store.layers()):
         for table in filter(None, layer):
             records.update(table)
-    return {rkey: record for rkey, record in records.items() if record and rkey[:BUCKET_BYTES] in node.buckets.live}
+    return {
+        row_key: record for row_key, record in records.items() if record and row_key[:BUCKET_BYTES] in node.buckets.live
+    }
 
 
 def _build_tree(records: dict[bytes, bytes]) -> MerkleTree:
     tree = MerkleTree()
-    for rkey, record in records.items():
-        if not is_memory_row(rkey):
-            tree.apply(slot_of_row(rkey), rkey, b"", record[:CHECKSUM_BYTES])
+    for row_key, record in records.items():
+        if not is_memory_row(row_key):
+            tree.apply(slot_of_row(row_key), row_key, b"", record[:CHECKSUM_BYTES])
     return tree
 
 
@@ -101,10 +103,12 @@ def _wrong_counts(
 ) -> Iterator[tuple[bytes, tuple[int, int], tuple[int, int]]]:
     """(bucket, its counts of records and keys, the true ones). Nobody knows what a damaged record was."""
     wanted = bytearray(store.tree.ready)
-    for rkey in (rkey for rkey, record in records.items() if not is_intact(record)):
-        wanted[slot_of_row(rkey)] = 0
+    for row_key in (row_key for row_key, record in records.items() if not is_intact(record)):
+        wanted[slot_of_row(row_key)] = 0
     for prefix in sorted(live):
-        own = [record for rkey, record in records.items() if rkey.startswith(prefix) and wanted[slot_of_row(rkey)]]
+        own = [
+            record for row_key, record in records.items() if row_key.startswith(prefix) and wanted[slot_of_row(row_key)]
+        ]
         counts = store.counts(prefix, bytes(wanted))
         assert counts is not None
         actual = len(own), sum(lifetime(record).ends_ms > 0 for record in own)

@@ -82,9 +82,9 @@ def _state(machine: Machine) -> str:
 def _surplus(machine: Machine) -> Iterator[bytes]:
     node = machine.node
     assert node is not None
-    for rkey in sorted(live_records(machine)):
-        if not node.topology.stores(node.id, slot_of_row(rkey)):
-            yield key_of(rkey)
+    for row_key in sorted(live_records(machine)):
+        if not node.topology.stores(node.id, slot_of_row(row_key)):
+            yield key_of(row_key)
 
 
 def check_versions(cluster: Cluster) -> Iterator[Violation]:

@@ -89,17 +89,17 @@ class Batches:
         count = 0
         for slot, of_slot in groupby(records, itemgetter(0)):
             owners, root, run = self.owners[slot], 0, _Share()
-            for _, rkey, record in of_slot:
+            for _, row_key, record in of_slot:
                 count += 1
-                root ^= 0 if is_memory_row(rkey) else term(rkey, record[CHECKSUM])
-                if self.takes_parts and (parts := in_parts(rkey, record)):
+                root ^= 0 if is_memory_row(row_key) else term(row_key, record[CHECKSUM])
+                if self.takes_parts and (parts := in_parts(row_key, record)):
                     yield from (Batch(owners, part, is_part=True) for part in parts)
                     continue
-                whole = record if type(record) is bytes else _whole(rkey, record)
+                whole = record if type(record) is bytes else _whole(row_key, record)
                 if not run.has_room(1, len(whole)):
                     yield Batch(owners, run.take())
-                run.rows.append((rkey, whole))
-                run.bytes += len(rkey) + len(whole)
+                run.rows.append((row_key, whole))
+                run.bytes += len(row_key) + len(whole)
             for owner in owners:  # the rest shares a batch with other slots
                 share = shares[owner]
                 if not share.has_room(len(run.rows), run.bytes):
@@ -111,9 +111,11 @@ class Batches:
         yield RangeRead(slots, count, {owner: share.root for owner, share in shares.items()})
 
 
-def _whole(rkey: bytes, record: bytes) -> bytes:
+def _whole(row_key: bytes, record: bytes) -> bytes:
     if size_of(record) > BATCH_BYTES_MAX:
-        raise OverflowError(f"key {key_of(rkey)!r} is too large for these nodes: start a new cluster of this version")
+        raise OverflowError(
+            f"key {key_of(row_key)!r} is too large for these nodes: start a new cluster of this version"
+        )
     return encoded(record)
 
 

@@ -93,8 +93,8 @@ class BackupReader:
         lanes: defaultdict[tuple[bytes, str], list[StoredStep]] = defaultdict(list)
         for node, key, state in self._hints():
             if key.startswith(LATE):
-                slot = slot_of_row(rkey := written_row(key))
-                late.append((storage_key(slot, rkey), slot, rkey, encoded(state)))
+                slot = slot_of_row(row_key := written_row(key))
+                late.append((storage_key(slot, row_key), slot, row_key, encoded(state)))
             for lane, step in steps_in(key[len(STEPS) :], state) if key.startswith(STEPS) else ():
                 if self._topology.stores(node, step.slot):
                     lanes[lane, self._topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
@@ -129,20 +129,20 @@ class BackupReader:
         """R17: the row keys of the decisions whose intents take effect. Few backups have an intent."""
         commits = set()
         for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
-            if any(map(is_commit, self._records_of(without_intents, [intent.rkey]))):
-                commits.add(intent.rkey)
+            if any(map(is_commit, self._records_of(without_intents, [intent.row_key]))):
+                commits.add(intent.row_key)
             elif intent.placement:
                 actor, key = intent.placement  # it does not name its bucket
-                rkeys = [prefix + len(key).to_bytes(2) + key for prefix in self._live]
-                if any(seen_dots(record).has_actor(actor) for record in self._records_of(without_intents, rkeys)):
-                    commits.add(intent.rkey)
+                row_keys = [prefix + len(key).to_bytes(2) + key for prefix in self._live]
+                if any(seen_dots(record).has_actor(actor) for record in self._records_of(without_intents, row_keys)):
+                    commits.add(intent.row_key)
         return commits
 
-    def _records_of(self, unsettled: Unsettled, rkeys: Iterable[bytes]) -> Iterator[bytes]:
-        for wanted in rkeys:
+    def _records_of(self, unsettled: Unsettled, row_keys: Iterable[bytes]) -> Iterator[bytes]:
+        for wanted in row_keys:
             slot = slot_of_row(wanted)
             section = self.records(unsettled, range(slot, slot + 1), self._live & {wanted[:BUCKET_BYTES]})
-            yield from [record for _, rkey, record in section if rkey == wanted]
+            yield from [record for _, row_key, record in section if row_key == wanted]
 
     def _records(
         self, unsettled: Unsettled, slots: range, buckets: Container[bytes], nodes: list[NodeId]
@@ -163,7 +163,7 @@ class BackupReader:
         )
         for key, rows in groupby(heapq.merge(*sources), itemgetter(0)):
             found = list(rows)
-            _, slot, rkey, _, record = found[0]
+            _, slot, row_key, _, record = found[0]
             if not _needs_no_merge(found):
                 copies = {
                     each: copy
@@ -172,24 +172,24 @@ class BackupReader:
                     for each in stands_for[node][key[:SECTION_BYTES]]
                 }
                 late, changes = ([copy for *_, node, copy in found if node == source] for source in (_LATE, _PENDING))
-                record = self._merged(slot, rkey, dict(sorted(copies.items())), late, changes)
+                record = self._merged(slot, row_key, dict(sorted(copies.items())), late, changes)
             if record:
-                yield slot, rkey, record
+                yield slot, row_key, record
 
     def _copies(self, node: NodeId, sections: Mapping[bytes, int], wanted: Container[bytes]) -> Iterator[_Copy]:
         try:
-            for key, slot, rkey, record in self._snapshots[node].rows_of(self._engines[node], sections, wanted):
-                yield key, slot, rkey, node, record
+            for key, slot, row_key, record in self._snapshots[node].rows_of(self._engines[node], sections, wanted):
+                yield key, slot, row_key, node, record
         except StorageError as error:
             self._damage[node] = str(error)
             raise
 
     def _merged(
-        self, slot: int, rkey: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
+        self, slot: int, row_key: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
     ) -> bytes:
         topology = self._topology
         accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
-        is_cached = is_memory_row(rkey) and not any(accepted)
+        is_cached = is_memory_row(row_key) and not any(accepted)
         if is_cached and topology.may_be_alone(slot, self._snapshots.keys() - copies.keys()):
             return b""  # S7: the others may have evicted a later write
         merge = partial(merge_copies, copies, topology.sets[topology.owner_set[slot]], self._snapshots)
@@ -201,11 +201,11 @@ class BackupReader:
 
 def _needs_no_merge(found: list[_Copy]) -> bool:
     """Whether all are the same ordinary record, for which it does not matter which nodes have it. HOT"""
-    _, _, rkey, _, first = found[0]
+    _, _, row_key, _, first = found[0]
     for _, _, _, node, record in found:
         if node in (_LATE, _PENDING) or type(record) is not bytes or record != first:
             return False
-    return not (is_memory_row(rkey) or is_linearizable(first))
+    return not (is_memory_row(row_key) or is_linearizable(first))
 
 
 def _divided(slots: range) -> Iterator[range]:
@@ -213,18 +213,18 @@ def _divided(slots: range) -> Iterator[range]:
 
 
 def _as_copies(source: bytes, rows: list[StoredRow], slots: range, buckets: Container[bytes]) -> Iterator[_Copy]:
-    for key, slot, rkey, record in rows:
-        if slot in slots and rkey[:BUCKET_BYTES] in buckets:
-            yield key, slot, rkey, source, record
+    for key, slot, row_key, record in rows:
+        if slot in slots and row_key[:BUCKET_BYTES] in buckets:
+            yield key, slot, row_key, source, record
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:
-    due = (each for each in changes if (intent := intent_in(each)) is None or intent.rkey in commits)
+    due = (each for each in changes if (intent := intent_in(each)) is None or intent.row_key in commits)
     return sorted(
-        (storage_key(slot, rkey), slot, rkey, change)
+        (storage_key(slot, row_key), slot, row_key, change)
         for chunk in map(decode_chunk, due)
         if not any(map(is_stub, chunk.records))  # V11: no snapshot has a copy that is only staged
-        for slot, rkey, change in zip(chunk.slots, chunk.rkeys, chunk.records, strict=True)
+        for slot, row_key, change in zip(chunk.slots, chunk.row_keys, chunk.records, strict=True)
         if change
     )
 

@@ -45,7 +45,7 @@ _rank_of, _last_use_of = attrgetter("rank"), attrgetter("last_use")
 
 class _Entry(msgspec.Struct, gc=False):
     slot: int
-    rkey: bytes
+    row_key: bytes
     index: int  # in the list of all entries
     content: bytes = b""  # the compressed record, or an indexed collection
     size: int = 0
@@ -70,9 +70,9 @@ class MemoryBucket:
         self._victim_rank = 0
         self._rng = random.Random(0)
 
-    def get(self, slot: int, rkey: bytes) -> bytes | None:
+    def get(self, slot: int, row_key: bytes) -> bytes | None:
         """The record; b"" if there is surely none; None if the rest of the store has to tell."""
-        entry = self._shards[slot % SHARDS].get(rkey)
+        entry = self._shards[slot % SHARDS].get(row_key)
         if entry is not None:
             return self._record(entry)
         return None if self.has_other_rows[slot] or slot >= self.loaded_upto >> POSITION_BITS else b""
@@ -81,46 +81,46 @@ class MemoryBucket:
         """Those of a slot, among those of the other slots of its shard."""
         return list(self._shards[slot % SHARDS])
 
-    def use(self, slot: int, rkey: bytes) -> None:
+    def use(self, slot: int, row_key: bytes) -> None:
         """Notes a read or a write of the key."""
-        entry = self._shards[slot % SHARDS].get(rkey)
+        entry = self._shards[slot % SHARDS].get(row_key)
         if entry is not None:
             self._uses += 1
             entry.uses += 1
             entry.last_use, entry.rank = self._uses, self._victim_rank + entry.uses
 
-    def put(self, slot: int, rkey: bytes, record: bytes) -> None:
+    def put(self, slot: int, row_key: bytes, record: bytes) -> None:
         """b"" removes the key."""
         shard = self._shards[slot % SHARDS]
-        entry = shard.get(rkey)
+        entry = shard.get(row_key)
         if not record or is_linearizable(record):
             self.has_other_rows[slot] |= bool(record)
             if entry is not None:
                 self.remove(entry)
             return
         if entry is None:
-            entry = shard[rkey] = _Entry(slot, rkey, len(self.entries))
+            entry = shard[row_key] = _Entry(slot, row_key, len(self.entries))
             self.entries.append(entry)
         entry.content = record if isinstance(record, Indexed) else self.compressor.compress(record)
-        size = len(rkey) + memory_size_of(entry.content) + ENTRY_BYTES
+        size = len(row_key) + memory_size_of(entry.content) + ENTRY_BYTES
         self.size_bytes += size - entry.size
         entry.size = size
         if size > self.rules.max_mb << 20:
-            self._too_large[rkey] = entry
-        self.use(slot, rkey)
+            self._too_large[row_key] = entry
+        self.use(slot, row_key)
 
     def remove(self, entry: _Entry) -> None:
-        del self._shards[entry.slot % SHARDS][entry.rkey]
-        self._too_large.pop(entry.rkey, None)
+        del self._shards[entry.slot % SHARDS][entry.row_key]
+        self._too_large.pop(entry.row_key, None)
         self.size_bytes -= entry.size
         last = self.entries.pop()
         if last is not entry:
             self.entries[entry.index] = last
             last.index = entry.index
 
-    def spill(self, slot: int, rkey: bytes) -> None:
+    def spill(self, slot: int, row_key: bytes) -> None:
         """An entry becomes an ordinary row of the store."""
-        self.remove(self._shards[slot % SHARDS][rkey])
+        self.remove(self._shards[slot % SHARDS][row_key])
         self.has_other_rows[slot] = True
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
@@ -133,7 +133,7 @@ class MemoryBucket:
             candidates = sorted(self._rng.choices(self.entries, k=CANDIDATES), key=_last_use_of)
             entry = min(candidates[: CANDIDATES // 2], key=_rank_of) if self.rules.eviction == LFU else candidates[0]
             self._victim_rank = entry.rank
-        return entry.slot, entry.rkey, self._record(entry)
+        return entry.slot, entry.row_key, self._record(entry)
 
     def _record(self, entry: _Entry) -> bytes:
         return entry.content if isinstance(entry.content, Indexed) else self.compressor.decompress(entry.content)
@@ -172,11 +172,11 @@ class MemoryEngine:
         self.unlogged = {prefix for prefix, each in rules.items() if not each.log}
         self._to_load = [prefix for prefix, each in reversed(self.buckets.items()) if each.loaded_upto < POSITIONS_END]
 
-    def put_many(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
+    def put_many(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Rows of one incarnation, of any engine."""
-        if rkeys and (bucket := self.buckets.get(rkeys[0][:BUCKET_BYTES])):
-            for slot, rkey, record in zip(slots, rkeys, records, strict=True):
-                bucket.put(slot, rkey, record)
+        if row_keys and (bucket := self.buckets.get(row_keys[0][:BUCKET_BYTES])):
+            for slot, row_key, record in zip(slots, row_keys, records, strict=True):
+                bucket.put(slot, row_key, record)
 
     def as_logged(self, chunk: bytes) -> bytes:
         """With the log off, a write is logged as an eviction. So a crash loses the key, and brings no old value back."""
@@ -184,11 +184,13 @@ class MemoryEngine:
             return chunk
         columns = decode_chunk(chunk)
         bases, records = list(columns.bases), list(columns.records)
-        for at, (slot, rkey, record) in enumerate(zip(columns.slots, columns.rkeys, columns.records, strict=True)):
-            if record and rkey[:BUCKET_BYTES] in self.unlogged and not is_linearizable(record):
-                present = self._peek(slot, rkey) or b""  # the log may lack the state that a change was made from
+        for at, (slot, row_key, record) in enumerate(
+            zip(columns.slots, columns.row_keys, columns.records, strict=True)
+        ):
+            if record and row_key[:BUCKET_BYTES] in self.unlogged and not is_linearizable(record):
+                present = self._peek(slot, row_key) or b""  # the log may lack the state that a change was made from
                 bases[at], records[at] = b"", encoded(present) if has_mark(present) else b""
-        return encode_chunk(columns.slots, columns.rkeys, bases, records)
+        return encode_chunk(columns.slots, columns.row_keys, bases, records)
 
     @property
     def is_busy(self) -> bool:
@@ -219,20 +221,20 @@ class MemoryEngine:
             bucket.has_other_rows[slot] = True
             rows, upto = [], (slot + 1) << POSITION_BITS
         self._loading += len(rows)
-        for position, rkey in rows:
+        for position, row_key in rows:
             slot = position >> POSITION_BITS
-            add = partial(self._add_loaded, bucket, upto, slot, rkey)
-            if self._peek(slot, rkey) is not None or not self._reads.load(slot, rkey, add):
+            add = partial(self._add_loaded, bucket, upto, slot, row_key)
+            if self._peek(slot, row_key) is not None or not self._reads.load(slot, row_key, add):
                 add()
         self._count_loaded(bucket, upto)
 
-    def _add_loaded(self, bucket: MemoryBucket, upto: int, slot: int, rkey: bytes) -> None:
-        record = self._peek(slot, rkey)
+    def _add_loaded(self, bucket: MemoryBucket, upto: int, slot: int, row_key: bytes) -> None:
+        record = self._peek(slot, row_key)
         if record is None:
             bucket.has_other_rows[slot] = True
-        elif record and rkey[:BUCKET_BYTES] in self.buckets:
-            bucket.put(slot, rkey, record)
-            self._cache.insert_flushed(slot, {rkey: record})
+        elif record and row_key[:BUCKET_BYTES] in self.buckets:
+            bucket.put(slot, row_key, record)
+            self._cache.insert_flushed(slot, {row_key: record})
         self._count_loaded(bucket, upto)
 
     def _count_loaded(self, bucket: MemoryBucket, upto: int) -> None:

@@ -70,8 +70,8 @@ class Healing:
     def is_healing(self) -> bool:
         return self.is_salvaging or bool(self._damage.lost)
 
-    def covers(self, slot: int, rkey: bytes) -> bool:
-        return self._damage.is_lost(storage_key(slot, rkey))
+    def covers(self, slot: int, row_key: bytes) -> bool:
+        return self._damage.is_lost(storage_key(slot, row_key))
 
     def refilled(self, lost: LostRange) -> None:
         self.to_refill.remove(lost)

@@ -103,39 +103,39 @@ class Verification:
             is_large = sum([len(record) for _, record in page]) > PAGE_BYTES
             self._limit = max(1, self._limit // 2) if is_large else min(self._rows_max, 2 * self._limit)
             rows = list(self._intact([row for row in page if not is_page(row[0])]))
-            for _, _, rkey, record in rows if self._reads_pages else ():
+            for _, _, row_key, record in rows if self._reads_pages else ():
                 if type(record) is not bytes:
-                    yield from self._read_pages(rkey, record)
+                    yield from self._read_pages(row_key, record)
             yield rows
 
-    def _read_pages(self, rkey: bytes, record: bytes) -> Iterator[list[StoredRow]]:
+    def _read_pages(self, row_key: bytes, record: bytes) -> Iterator[list[StoredRow]]:
         """Of a large collection, from its head, which shows a missing page, too. It yields only to divide the work."""
-        snapshot = snapshot_in(record) if self._live is None or rkey[:BUCKET_BYTES] in self._live else None
+        snapshot = snapshot_in(record) if self._live is None or row_key[:BUCKET_BYTES] in self._live else None
         try:
             for count, _ in enumerate(snapshot.read_all() if snapshot else (), 1):
                 if not count % PAGE_ROWS_MAX:
                     yield []
         except PageUnreadable:
-            self._note(f"a page of {_name_of(rkey)} is damaged or missing")
+            self._note(f"a page of {_name_of(row_key)} is damaged or missing")
 
     def _intact(self, page: list[tuple[bytes, bytes]]) -> Iterator[StoredRow]:
         for key, record in page:
             try:
-                slot, rkey = split_storage_key(key)
+                slot, row_key = split_storage_key(key)
             except RecordDamaged:
-                slot, rkey = ALL_SLOTS, b""
+                slot, row_key = ALL_SLOTS, b""
             if slot >= ALL_SLOTS:
                 self._note(f"the storage key {key[:64].hex()} is damaged")
             elif not record or not is_intact(record):
-                self._note(f"the record of {_name_of(rkey)} fails its checksum")
-            elif self._buckets is None or rkey[:BUCKET_BYTES] in self._buckets:
+                self._note(f"the record of {_name_of(row_key)} fails its checksum")
+            elif self._buckets is None or row_key[:BUCKET_BYTES] in self._buckets:
                 self.records += 1
-                self.root ^= term(rkey, record[CHECKSUM])
+                self.root ^= term(row_key, record[CHECKSUM])
                 if key[_SECTION] != self._section:
                     self._entries += self._last_entry()
                     self._section, self._hash = key[_SECTION], 0
-                self._hash ^= xxh3_64_intdigest(rkey + record[_DIGESTS])
-                yield key, slot, rkey, self._engine.pages.opened(key, record)
+                self._hash ^= xxh3_64_intdigest(row_key + record[_DIGESTS])
+                yield key, slot, row_key, self._engine.pages.opened(key, record)
 
     def _last_entry(self) -> bytes:
         return ENTRY.pack(self._section, self._hash) if self._section else b""
@@ -153,5 +153,5 @@ def count_summaries(engine: Engine) -> int:
     return count
 
 
-def _name_of(rkey: bytes) -> str:
-    return f"key {key_of(rkey)!r} in bucket number {int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])}"
+def _name_of(row_key: bytes) -> str:
+    return f"key {key_of(row_key)!r} in bucket number {int.from_bytes(row_key[:BUCKET_NUMBER_BYTES])}"

@@ -69,30 +69,32 @@ class Replay:
                 engine.pages.lost.add(key)
                 continue
             record = engine.pages.opened(key, stored)
-            slot, rkey = split_storage_key(key)
-            self.unfinished[rkey] = record
-            self._put(slot, rkey, record)
+            slot, row_key = split_storage_key(key)
+            self.unfinished[row_key] = record
+            self._put(slot, row_key, record)
             self.records += 1
-            self.size_bytes += len(rkey) + len(record)
+            self.size_bytes += len(row_key) + len(record)
 
     def apply(self, chunk: bytes) -> None:
         """Replays the next chunk. Raises ReadFailed."""
         columns, tables = decode_chunk(chunk), self._tables
         stamp = b""
-        for slot, rkey, base, record in zip(columns.slots, columns.rkeys, columns.bases, columns.records, strict=True):
+        for slot, row_key, base, record in zip(
+            columns.slots, columns.row_keys, columns.bases, columns.records, strict=True
+        ):
             # Nearly all are plain values that replace their base, and a start may have millions of them.
-            if record and record[FORM_AT] == PLAIN and tables[slot].get(rkey, base)[:CHECKSUM_BYTES] == base:
-                tables[slot][rkey] = record
+            if record and record[FORM_AT] == PLAIN and tables[slot].get(row_key, base)[:CHECKSUM_BYTES] == base:
+                tables[slot][row_key] = record
                 if record[STAMP_AT:DOT_AT] > stamp:
                     stamp = record[STAMP_AT:DOT_AT]
             elif not (is_excerpt(record) or is_stub(record)):  # these are for other owners; this node has the record
                 try:
-                    self._merge(slot, rkey, base, record)
+                    self._merge(slot, row_key, base, record)
                 except PageUnreadable as fault:
-                    self._lose(slot, rkey, fault)
-                    self._merge(slot, rkey, base, record)
-        for rkey in sorted(self._early.keys() & columns.rkeys) if self._early else ():
-            self._patch_again(rkey)
+                    self._lose(slot, row_key, fault)
+                    self._merge(slot, row_key, base, record)
+        for row_key in sorted(self._early.keys() & columns.row_keys) if self._early else ():
+            self._patch_again(row_key)
         self.stamp = max(self.stamp, int.from_bytes(stamp, "big"))
         self.records += len(columns.slots)
         self.size_bytes += len(chunk)
@@ -102,28 +104,28 @@ class Replay:
         is_dropped = self._is_dropped
         if is_dropped is None:
             return self.unfinished
-        rows = ((slot, rkey) for slot, table in enumerate(self._tables) for rkey in table)
-        return self.unfinished | {rkey: b"" for slot, rkey in rows if is_dropped(slot, rkey)}
+        rows = ((slot, row_key) for slot, table in enumerate(self._tables) for row_key in table)
+        return self.unfinished | {row_key: b"" for slot, row_key in rows if is_dropped(slot, row_key)}
 
-    def _lose(self, slot: int, rkey: bytes, fault: PageUnreadable) -> None:
+    def _lose(self, slot: int, row_key: bytes, fault: PageUnreadable) -> None:
         """From here on, the record is a damaged one (`_read_now`)."""
         if not fault.is_lasting:
-            raise _needed(rkey, fault) from fault
-        self._tables[slot].pop(rkey, None)
-        self._engine.pages.lost.add(storage_key(slot, rkey))
+            raise _needed(row_key, fault) from fault
+        self._tables[slot].pop(row_key, None)
+        self._engine.pages.lost.add(storage_key(slot, row_key))
 
-    def _merge(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> None:
-        present = self._tables[slot].get(rkey)
+    def _merge(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> None:
+        present = self._tables[slot].get(row_key)
         is_delta = len(base) > CHECKSUM_BYTES
         if present is None and (is_delta or conversion.is_logged_change(record)):
-            present = self._read_now(slot, rkey)
+            present = self._read_now(slot, row_key)
             if present is None:
                 return
         present = present or b""
         if is_head(record):
-            record = decode_head(record, partial(self._engine.pages.forked, storage_key(slot, rkey), self._fork))
+            record = decode_head(record, partial(self._engine.pages.forked, storage_key(slot, row_key), self._fork))
         if patches.is_patch(record):
-            self._patch(slot, rkey, present, record)
+            self._patch(slot, row_key, present, record)
             return
         if is_first_form(record):
             record = from_first_form(record, has_base=present[:CHECKSUM_BYTES] == base[:CHECKSUM_BYTES])
@@ -133,64 +135,64 @@ class Replay:
                 assert conversion.is_past_change(present, record), "the log lacks a change of a linearizable key"
                 return
         elif (
-            is_memory_row(rkey)
+            is_memory_row(row_key)
             and not (is_linearizable(present) or is_linearizable(record))
             and (not record or (is_delta and not present))
         ):
             state = b""  # S7: the key was evicted, or written without the log
         else:
             state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
-        self._put(slot, rkey, state)
+        self._put(slot, row_key, state)
 
-    def _patch(self, slot: int, rkey: bytes, present: bytes, patch: bytes) -> bool:
+    def _patch(self, slot: int, row_key: bytes, present: bytes, patch: bytes) -> bool:
         """Returns whether it has changed the record. If its base never comes, the key was removed or evicted since, or the log
         has lost the end of a turn, which nobody has acknowledged."""
         state = patches.applied(present, patch)
         if state is not None:
-            self._put(slot, rkey, state)
+            self._put(slot, row_key, state)
         elif not patches.is_in(present, patch):
-            self._early.setdefault(rkey, []).append((slot, patch))
+            self._early.setdefault(row_key, []).append((slot, patch))
         return state is not None
 
-    def _patch_again(self, rkey: bytes) -> None:
+    def _patch_again(self, row_key: bytes) -> None:
         changes = 1
         while changes:
             changes = 0
-            for slot, patch in self._early.pop(rkey, ()):
-                changes += self._patch(slot, rkey, self._tables[slot].get(rkey, b""), patch)
+            for slot, patch in self._early.pop(row_key, ()):
+                changes += self._patch(slot, row_key, self._tables[slot].get(row_key, b""), patch)
 
-    def _put(self, slot: int, rkey: bytes, state: bytes) -> None:
+    def _put(self, slot: int, row_key: bytes, state: bytes) -> None:
         table = self._tables[slot]
         if type(state) is bytes:
             state = indexed_if_large(state)
         if isinstance(state, Indexed):
-            self.collection_bytes += state.memory_size - memory_size_of(table.get(rkey, b""))
+            self.collection_bytes += state.memory_size - memory_size_of(table.get(row_key, b""))
             if has_pages(state):
-                self.paged[rkey] = slot
-        table[rkey] = state
+                self.paged[row_key] = slot
+        table[row_key] = state
         self.stamp = max(self.stamp, max_stamp(state))
 
-    def _read_now(self, slot: int, rkey: bytes) -> bytes | None:
+    def _read_now(self, slot: int, row_key: bytes) -> bytes | None:
         """The stored record to which a delta in the log belongs; None if it is damaged.
 
         A damaged record loses its delta, too. Alone, the delta would look like everything that this node has seen of the key.
         The damaged record is later fetched from so many other owners that nothing is missing (S4). But if the disk does not
         answer, the node must not start: the disk may answer later, and then the record would lack the delta.
         """
-        if self._is_dropped is not None and self._is_dropped(slot, rkey):
+        if self._is_dropped is not None and self._is_dropped(slot, row_key):
             return b""
         try:
-            (record,) = self._engine.get_many([key := storage_key(slot, rkey)])
+            (record,) = self._engine.get_many([key := storage_key(slot, row_key)])
         except BlockDamaged:
             return None
         except ReadFailed as error:
-            raise _needed(rkey, error) from error
+            raise _needed(row_key, error) from error
         record = self._engine.pages.opened(key, record)
         return record if is_intact(record) else None
 
 
-def _needed(rkey: bytes, error: Exception) -> ReadFailed:
+def _needed(row_key: bytes, error: Exception) -> ReadFailed:
     return ReadFailed(
-        f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
+        f"{error}; the commit log has changes of the key {key_of(row_key)!r}, which need the stored record: "
         "try again, or replace the node from its replicas"
     )

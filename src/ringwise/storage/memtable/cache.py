@@ -39,45 +39,45 @@ class RecordCache:
         self.pinned: dict[bytes, bytes | None] = {}
         self.pin_users: dict[bytes, set[object]] = {}
 
-    def get(self, slot: int, rkey: bytes) -> bytes | None:
+    def get(self, slot: int, row_key: bytes) -> bytes | None:
         shard = self._shards[slot % self.shard_count]
-        record = shard.get(rkey)
+        record = shard.get(row_key)
         if record is not None:
-            shard.move_to_end(rkey)
+            shard.move_to_end(row_key)
         elif self.pinned:
-            return self.pinned.get(rkey)
+            return self.pinned.get(row_key)
         return record
 
-    def peek_many(self, slots: Iterable[int], rkeys: Iterable[bytes]) -> list[bytes | None]:
+    def peek_many(self, slots: Iterable[int], row_keys: Iterable[bytes]) -> list[bytes | None]:
         """As `get`, for background work: it does not keep a record from being evicted."""
         shards, count = self._shards, self.shard_count
-        return [shards[slot % count].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
+        return [shards[slot % count].get(row_key) for slot, row_key in zip(slots, row_keys, strict=True)]
 
-    def entries_among(self, slot: int, rkeys: Sequence[bytes]) -> set[bytes]:
+    def entries_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
         """Returns those row keys of a slot that are cached or pinned, also as absent ones."""
         shard = self._shards[slot % self.shard_count]
-        cached = shard.keys() & rkeys if shard else set()
-        return cached | (self.pinned.keys() & rkeys) if self.pinned else cached
+        cached = shard.keys() & row_keys if shard else set()
+        return cached | (self.pinned.keys() & row_keys) if self.pinned else cached
 
     def row_keys(self, slot: int) -> list[bytes]:
         """Those of a slot, among those of the other slots of its shard."""
         return [*self._shards[slot % self.shard_count], *self.pinned]
 
-    def insert(self, slot: int, rkey: bytes, record: bytes) -> None:
+    def insert(self, slot: int, row_key: bytes, record: bytes) -> None:
         """The newest record always stays, whatever its size, because operations wait for it."""
         shard = self._shards[slot % self.shard_count]
-        self._remove(shard, rkey)
-        shard[rkey] = record
-        self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
+        self._remove(shard, row_key)
+        shard[row_key] = record
+        self.bytes += len(row_key) + memory_size_of(record) + ENTRY_BYTES
         if self.bytes > self.bytes_max:
             self._evict(shard)
 
-    def add_until_trim(self, slot: int, rkey: bytes, record: bytes) -> bool:
+    def add_until_trim(self, slot: int, row_key: bytes, record: bytes) -> bool:
         """Adds a new entry, and evicts none: callers rely on records that they have just found. False if there is no room."""
         if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
-        self._shards[slot % self.shard_count][rkey] = record
-        self.bytes += len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
+        self._shards[slot % self.shard_count][row_key] = record
+        self.bytes += len(row_key) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
         self.needs_trim = True
         return True
 
@@ -95,22 +95,22 @@ class RecordCache:
         So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
         counts as evicted at once: a stream of writes must not push out what clients read."""
         shard, told = self._shards[slot % self.shard_count], b""
-        for rkey, record in records.items():
-            is_wanted = rkey in shard
+        for row_key, record in records.items():
+            is_wanted = row_key in shard
             if is_wanted:
-                self._remove(shard, rkey)
-            if self.pinned and rkey in self.pinned:
-                self.pinned[rkey], is_wanted = None, True
-            if not record or (is_memory_row(rkey) and not is_linearizable(record)):
+                self._remove(shard, row_key)
+            if self.pinned and row_key in self.pinned:
+                self.pinned[row_key], is_wanted = None, True
+            if not record or (is_memory_row(row_key) and not is_linearizable(record)):
                 continue
             is_bytes = type(record) is bytes
-            size = len(rkey) + (len(record) if is_bytes else memory_size_of(record)) + ENTRY_BYTES
+            size = len(row_key) + (len(record) if is_bytes else memory_size_of(record)) + ENTRY_BYTES
             if is_bytes and not is_wanted and self.bytes + size > self.bytes_max:
-                if rkey[:BUCKET_BYTES] != told:  # as in `pass_by`, one key stands for its bucket in this slot
-                    told = rkey[:BUCKET_BYTES]
-                    self._on_evicted(rkey)
+                if row_key[:BUCKET_BYTES] != told:  # as in `pass_by`, one key stands for its bucket in this slot
+                    told = row_key[:BUCKET_BYTES]
+                    self._on_evicted(row_key)
                 continue
-            shard[rkey] = record
+            shard[row_key] = record
             self.bytes += size
             if self.bytes > self.bytes_max:
                 self._evict(shard)
@@ -119,30 +119,32 @@ class RecordCache:
         """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
         shard, pinned = self._shards[slot % self.shard_count], self.pinned
         if pinned or (shard and any(map(shard.__contains__, records))):
-            self.insert_flushed(slot, {rkey: each for rkey, each in records.items() if rkey in shard or rkey in pinned})
+            self.insert_flushed(
+                slot, {row_key: each for row_key, each in records.items() if row_key in shard or row_key in pinned}
+            )
         if max(records).startswith((first := min(records))[:BUCKET_BYTES]):
             self._on_evicted(first)
         else:
-            for rkey in {rkey[:BUCKET_BYTES]: rkey for rkey in records}.values():
-                self._on_evicted(rkey)
+            for row_key in {row_key[:BUCKET_BYTES]: row_key for row_key in records}.values():
+                self._on_evicted(row_key)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         """Remove the entries with void row keys, in short steps. This is no eviction."""
         for shard in filter(None, self._shards):
-            rkeys = list(shard)
-            for at in range(0, len(rkeys), DROPPED_AT_ONCE):
-                for rkey in filter(is_void, rkeys[at : at + DROPPED_AT_ONCE]):
-                    self._remove(shard, rkey)
+            row_keys = list(shard)
+            for at in range(0, len(row_keys), DROPPED_AT_ONCE):
+                for row_key in filter(is_void, row_keys[at : at + DROPPED_AT_ONCE]):
+                    self._remove(shard, row_key)
                 yield
 
     def forget_pinned(self, is_void: Callable[[bytes], bool]) -> None:
         """Removes the evicted records of void row keys, which stay pinned."""
         self.pinned.update(dict.fromkeys(filter(is_void, self.pinned)))
 
-    def _remove(self, shard: OrderedDict[bytes, bytes], rkey: bytes) -> None:
-        record = shard.pop(rkey, None)
+    def _remove(self, shard: OrderedDict[bytes, bytes], row_key: bytes) -> None:
+        record = shard.pop(row_key, None)
         if record is not None:
-            self.bytes -= len(rkey) + memory_size_of(record) + ENTRY_BYTES
+            self.bytes -= len(row_key) + memory_size_of(record) + ENTRY_BYTES
 
     def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
         """Until the size fits, or only the last record of shard `newest` is left."""
@@ -154,9 +156,11 @@ class RecordCache:
                 empty_shards += 1
                 continue
             empty_shards = 0
-            rkey, record = shard.popitem(last=False)
-            self.bytes -= len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
-            if rkey in self.pinned:
-                self.pinned[rkey] = record
+            row_key, record = shard.popitem(last=False)
+            self.bytes -= (
+                len(row_key) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
+            )
+            if row_key in self.pinned:
+                self.pinned[row_key] = record
             if record:
-                self._on_evicted(rkey)
+                self._on_evicted(row_key)

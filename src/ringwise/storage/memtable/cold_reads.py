@@ -99,27 +99,27 @@ class ColdReads:
         """Makes the reads and listings that are under way begin again, as after a flush."""
         self.flushes += 1
 
-    def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
+    def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
         if self._callback_count >= self._queue_max:
             return False
-        callbacks = self._callbacks.setdefault(rkey, [])
+        callbacks = self._callbacks.setdefault(row_key, [])
         if not callbacks:
-            (self._large if self._engine.may_be_large(slot) else self._small).rows.append((slot, rkey))
+            (self._large if self._engine.may_be_large(slot) else self._small).rows.append((slot, row_key))
         callbacks.append(then)
         self._callback_count += 1
         return True
 
-    def read_now(self, slot: int, rkey: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
+    def read_now(self, slot: int, row_key: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
         """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too.
         `known`: as in `Store.find`. HOT"""
-        if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
+        if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
-        if rkey in self._missed:
+        if row_key in self._missed:
             return None
         self._now_keys += 1
-        record = self._engine.get_now(key := storage_key(slot, rkey))
+        record = self._engine.get_now(key := storage_key(slot, row_key))
         if record is None or (self._lost and key in self._lost):
-            self._missed.add(rkey)
+            self._missed.add(row_key)
             return None
         if record and not (record[_FORM] in _SIMPLE and xxh3_64_digest(record[_BODY]) == record[CHECKSUM]):
             if record[_FORM] == _HEAD and known[CHECKSUM] == record[CHECKSUM]:
@@ -128,7 +128,7 @@ class ColdReads:
                     return record[CHECKSUM]
             if type(record := self._engine.pages.decoded(key, record)) is bytes:
                 record = None if _needs_worker(record) else checked(record)
-        return None if record is None or (keep and not self._cache.add_until_trim(slot, rkey, record)) else record
+        return None if record is None or (keep and not self._cache.add_until_trim(slot, row_key, record)) else record
 
     def submit(self) -> None:
         """Give the queue to the worker. Called at the end of each turn."""
@@ -144,7 +144,7 @@ class ColdReads:
         while queue.rows and queue.busy < queue.workers:
             group = queue.rows[:count]
             del queue.rows[:count]
-            keys = [storage_key(slot, rkey) for slot, rkey in group]
+            keys = [storage_key(slot, row_key) for slot, row_key in group]
             queue.busy += 1
             whole: set[int] = set()
             self._worker.submit(
@@ -164,16 +164,16 @@ class ColdReads:
         if isinstance(records, BaseException):
             raise records  # a bug: `_read` raises nothing
         queue.rows[:0] = group[len(records) :]
-        for at, ((slot, rkey), record) in enumerate(zip(group, records, strict=False)):
-            if self._find(slot, rkey) is None:
+        for at, ((slot, row_key), record) in enumerate(zip(group, records, strict=False)):
+            if self._find(slot, row_key) is None:
                 if flushes != self.flushes:
-                    queue.rows.append((slot, rkey))
+                    queue.rows.append((slot, row_key))
                     continue
                 if record is not None:
-                    self._cache.insert(slot, rkey, record)
+                    self._cache.insert(slot, row_key, record)
                 if at in whole:
-                    self._convert(slot, rkey)
-            callbacks = self._callbacks.pop(rkey)
+                    self._convert(slot, row_key)
+            callbacks = self._callbacks.pop(row_key)
             self._callback_count -= len(callbacks)
             for then in callbacks:
                 then()

@@ -43,14 +43,14 @@ class DroppedRows:
         """Hides the rows of these slots whose prefixes are in the ranges, and no others."""
         self.slots, self.ranges, self._is_void = slots, ranges, void_test(ranges)
 
-    def has(self, slot: int, rkey: bytes) -> bool:
+    def has(self, slot: int, row_key: bytes) -> bool:
         """Returns whether the row is hidden. Call it only while there are `slots`."""
-        return self.slots[slot] == 1 and self._is_void(rkey)
+        return self.slots[slot] == 1 and self._is_void(row_key)
 
     def snapshot(self) -> Callable[[int, bytes], bool] | None:
         """Returns a `has` that keeps its present answers, or None if no row is hidden."""
         slots, is_void = self.slots, self._is_void
-        return (lambda slot, rkey: slots[slot] == 1 and is_void(rkey)) if slots else None
+        return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
         """Returns what the flush that begins now writes."""

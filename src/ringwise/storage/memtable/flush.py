@@ -238,15 +238,15 @@ def sorted_runs(tables: Iterable[tuple[int, dict[bytes, bytes]]]) -> Iterator[Pa
         if len(table) > RUN_RECORDS:
             yield from _runs_of_large_slot(slot, table)
         else:
-            for rkey, record in table.items():
-                run.append((storage_key(slot, rkey), record))
+            for row_key, record in table.items():
+                run.append((storage_key(slot, row_key), record))
     yield sorted(run)
 
 
 def _runs_of_large_slot(slot: int, table: dict[bytes, bytes]) -> Iterator[Pairs]:
     runs: list[Pairs] = []
     records = iter(table.items())
-    while run := [(storage_key(slot, rkey), record) for rkey, record in islice(records, SORTED_AT_ONCE)]:
+    while run := [(storage_key(slot, row_key), record) for row_key, record in islice(records, SORTED_AT_ONCE)]:
         runs.append(sorted(run))
         yield []
     sorted_records = merge(*runs)

@@ -49,7 +49,7 @@ def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
         at = bisect_right(ranges, prefix, key=itemgetter(0))
         return at > 0 and prefix < ranges[at - 1][1]
 
-    return lambda rkey: is_void(rkey[:BUCKET_BYTES])
+    return lambda row_key: is_void(row_key[:BUCKET_BYTES])
 
 
 def range_of(prefix: bytes) -> tuple[bytes, bytes]:
@@ -170,7 +170,9 @@ class Purge:
 
     def _purge_memory(self) -> Iterator[None]:
         is_in_ranges, slots = void_test(self._void), self._slots
-        is_void = (lambda rkey: slots[slot_of_row(rkey)] == 1 and is_in_ranges(rkey)) if slots else is_in_ranges
+        is_void = (
+            (lambda row_key: slots[slot_of_row(row_key)] == 1 and is_in_ranges(row_key)) if slots else is_in_ranges
+        )
         for tables in self._layers():
             yield from self._purge_tables(tables, is_void)
         yield from self._cache.drop(is_void)
@@ -180,10 +182,10 @@ class Purge:
 
     def _purge_tables(self, tables: Tables, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         for slot in compress(range(len(tables)), tables):
-            rkeys = list(table := tables[slot])
-            for at in range(0, len(rkeys), RUN_ROWS):
-                for rkey in filter(is_void, rkeys[at : at + RUN_ROWS]):
-                    del table[rkey]
+            row_keys = list(table := tables[slot])
+            for at in range(0, len(row_keys), RUN_ROWS):
+                for row_key in filter(is_void, row_keys[at : at + RUN_ROWS]):
+                    del table[row_key]
                 yield
             if not table:
                 tables[slot] = {}  # an emptied dictionary keeps its memory

@@ -64,7 +64,7 @@ class Records:
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
         "__dict__", "_aside", "_cache", "_complete", "_complete_in", "_dropped", "_frozen", "_has_older", "_ingested",
-        "_lost", "_memory_buckets", "_reads", "_written_before", "_written_records", "_written_rkeys", "_written_slots",
+        "_lost", "_memory_buckets", "_reads", "_written_before", "_written_records", "_written_row_keys", "_written_slots",
         "tables",
     )  # fmt: skip
 
@@ -114,72 +114,74 @@ class Records:
         self.fold, self.settle, self.counts = summaries.fold, summaries.settle, summaries.counts
         self.set_memory_buckets = self.memory.set_buckets
         self._expiries: Expiries | None = None
-        self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
+        self._written_slots, self._written_row_keys = summaries.written_slots, summaries.written_row_keys
         self._written_before, self._written_records = summaries.written_before, summaries.written_records
         self._aside = summaries.aside
 
-    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
+    def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
         """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
-        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
-            bucket.use(slot, rkey)
-        record = self.tables[slot].get(rkey)
+        if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
+            bucket.use(slot, row_key)
+        record = self.tables[slot].get(row_key)
         if record is None:
             if not self._has_older:
                 return b""
-            record = self._find_older(slot, rkey)
+            record = self._find_older(slot, row_key)
             if record is None:
-                return self._reads.read_now(slot, rkey, True, known)
+                return self._reads.read_now(slot, row_key, True, known)
         return record
 
-    def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+    def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
         """Set the record. The caller appends it in the same turn, and has `base` from `find`. HOT."""
         table = self.tables[slot]
-        before = table.get(rkey)
+        before = table.get(row_key)
         if before is None:
-            before = self._older_of(slot, rkey, base) if self._has_older else b""
-        if rkey not in self._aside:
+            before = self._older_of(slot, row_key, base) if self._has_older else b""
+        if row_key not in self._aside:
             self._written_slots.append(slot)
-            self._written_rkeys.append(rkey)
+            self._written_row_keys.append(row_key)
             self._written_before.append(before)
             self._written_records.append(record)
         if type(record) is not bytes:
-            self._collection_bytes += memory_size_of(record) - memory_size_of(table.get(rkey, b""))
+            self._collection_bytes += memory_size_of(record) - memory_size_of(table.get(row_key, b""))
             if type(record) is IndexedCollection and record.removed.size:
                 self.removed_members += record.removals_since(before)
-        elif not record and not rkey.startswith(HINTS.prefix):
+        elif not record and not row_key.startswith(HINTS.prefix):
             self._removed += 1
-        table[rkey] = record
-        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
-            bucket.put(slot, rkey, record)
+        table[row_key] = record
+        if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
+            bucket.put(slot, row_key, record)
 
-    def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
+    def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
         """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
         tables = self.tables
         if self._frozen or self._lost or self._dropped.slots or self._memory_buckets or not self._has_older:
-            return list(map(self._peek, slots, rkeys))
-        records = self._cache.peek_many(slots, rkeys)
-        records = [tables[slot].get(rkey, older) for slot, rkey, older in zip(slots, rkeys, records, strict=True)]
+            return list(map(self._peek, slots, row_keys))
+        records = self._cache.peek_many(slots, row_keys)
+        records = [
+            tables[slot].get(row_key, older) for slot, row_key, older in zip(slots, row_keys, records, strict=True)
+        ]
         for at in range(len(records)) if None in records else ():
             if records[at] is None:
-                records[at] = self._find_older(slots[at], rkeys[at])
+                records[at] = self._find_older(slots[at], row_keys[at])
         return records
 
-    def remains(self, rkeys: Sequence[bytes]) -> list[Remains | None]:
+    def remains(self, row_keys: Sequence[bytes]) -> list[Remains | None]:
         self._summaries.settle_rows(())
-        return list(map(self._summaries.remains.by_row.get, rkeys))
+        return list(map(self._summaries.remains.by_row.get, row_keys))
 
-    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+    def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
         """`put` of no record in the place of each `present` one. The rows are of one incarnation. HOT"""
-        tables, nothing = self.tables, [b""] * len(rkeys)
-        for slot, rkey in zip(slots, rkeys, strict=True):
-            tables[slot][rkey] = b""
-        self._note_written(slots, rkeys, present, nothing)
-        self._removed += len(rkeys)
+        tables, nothing = self.tables, [b""] * len(row_keys)
+        for slot, row_key in zip(slots, row_keys, strict=True):
+            tables[slot][row_key] = b""
+        self._note_written(slots, row_keys, present, nothing)
+        self._removed += len(row_keys)
         self._summaries.settle_rows(())  # while it has the remains, whose records may lack their values
-        self.memory.put_many(slots, rkeys, nothing)
+        self.memory.put_many(slots, row_keys, nothing)
 
     def replace_many(
-        self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+        self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
         """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
         from the present state is applied. Returns the positions of the others. HOT: `find` and `put` for a frame, in one loop."""
@@ -190,46 +192,48 @@ class Records:
         if not _ONLY_BYTES.issuperset(map(type, records)):
             self._collection_bytes += sum(each.memory_size for each in records if isinstance(each, Indexed))
         unlisted = _UNLISTED if self._has_older else b""
-        for at, rkey in enumerate(rkeys):
+        for at, row_key in enumerate(row_keys):
             table = tables[slots[at]]
-            present = table.get(rkey, unlisted)
+            present = table.get(row_key, unlisted)
             if present[CHECKSUM] != bases[at]:
-                if (change := self._change(slots[at], rkey, present, bases[at], records[at])) is None:
+                if (change := self._change(slots[at], row_key, present, bases[at], records[at])) is None:
                     others.append(at)
                     continue
                 present, records[at] = change
             before.append(present)
-            table[rkey] = records[at]
+            table[row_key] = records[at]
         if others:
-            replaced = bytearray(b"\x01") * len(rkeys)
+            replaced = bytearray(b"\x01") * len(row_keys)
             for position in others:
                 replaced[position] = 0
-            slots, rkeys = tuple(compress(slots, replaced)), tuple(compress(rkeys, replaced))
+            slots, row_keys = tuple(compress(slots, replaced)), tuple(compress(row_keys, replaced))
             records = list(compress(records, replaced))
-        self._note_written(slots, rkeys, before, records)
+        self._note_written(slots, row_keys, before, records)
         if self._memory_buckets:
-            self.memory.put_many(slots, rkeys, records)
+            self.memory.put_many(slots, row_keys, records)
         return others
 
     def _note_written(
-        self, slots: Iterable[int], rkeys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
+        self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
         """For the summaries. A state that they need not see is freed at once, while the processor's cache still has it. HOT"""
         if self._aside:
-            is_new = list(map(not_, map(self._aside.__contains__, rkeys)))
+            is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
             if True not in is_new:
                 return
-            slots, rkeys = compress(slots, is_new), compress(rkeys, is_new)
+            slots, row_keys = compress(slots, is_new), compress(row_keys, is_new)
             before, records = compress(before, is_new), compress(records, is_new)
         self._written_slots += slots
-        self._written_rkeys += rkeys
+        self._written_row_keys += row_keys
         self._written_before += before
         self._written_records += records
 
-    def _change(self, slot: int, rkey: bytes, listed: bytes, base: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+    def _change(
+        self, slot: int, row_key: bytes, listed: bytes, base: bytes, record: bytes
+    ) -> tuple[bytes, bytes] | None:
         """The records before and after a row whose base is not in the memtable; None if it has to be merged. HOT"""
-        found = self._find_older(slot, rkey) if listed is _UNLISTED else listed
-        if found is None and (found := self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)) is None:
+        found = self._find_older(slot, row_key) if listed is _UNLISTED else listed
+        if found is None and (found := self._reads.read_now(slot, row_key, len(base) > CHECKSUM_BYTES)) is None:
             return None
         if type(found) is IndexedCollection:
             try:
@@ -249,21 +253,21 @@ class Records:
             return found, record
         return None
 
-    def pin(self, rkey: bytes, user: object = None) -> None:
-        self._cache.pinned.setdefault(rkey)
-        self._cache.pin_users.setdefault(rkey, set()).add(user)
+    def pin(self, row_key: bytes, user: object = None) -> None:
+        self._cache.pinned.setdefault(row_key)
+        self._cache.pin_users.setdefault(row_key, set()).add(user)
 
-    def unpin(self, rkey: bytes, user: object = None) -> None:
-        if users := self._cache.pin_users.get(rkey):
+    def unpin(self, row_key: bytes, user: object = None) -> None:
+        if users := self._cache.pin_users.get(row_key):
             users.discard(user)
             if not users:
-                del self._cache.pin_users[rkey], self._cache.pinned[rkey]
+                del self._cache.pin_users[row_key], self._cache.pinned[row_key]
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
         """List (position, key) of a bucket; False if too many walks wait."""
 
         def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
-            then(None if rows is None else sorted({(position, key_of(rkey)) for position, rkey in rows}), upto)
+            then(None if rows is None else sorted({(position, key_of(row_key)) for position, row_key in rows}), upto)
 
         return self._walks.rows({bucket}, start, end, limit, self._summaries.occupied(bucket), listed, removed=False)
 
@@ -382,9 +386,9 @@ class Records:
                 return victim
         return None
 
-    def spill(self, slot: int, rkey: bytes) -> None:
+    def spill(self, slot: int, row_key: bytes) -> None:
         """Leaves a victim to the disk, in place of evicting it."""
-        self._memory_buckets[rkey[:BUCKET_BYTES]].spill(slot, rkey)
+        self._memory_buckets[row_key[:BUCKET_BYTES]].spill(slot, row_key)
 
     def layers(self) -> list[list[dict[bytes, bytes]]]:
         """The tables of memory, the newest first."""
@@ -407,105 +411,105 @@ class Records:
             if len(self._complete_in) > NEW_BUCKETS_MAX:
                 del self._complete_in[next(iter(self._complete_in))]
 
-    def _put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+    def _put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Puts the records whose keys are surely absent. Returns the positions of the others. HOT"""
         complete, complete_in = self._complete, self._complete_in
         tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
-        cached = self._cache.peek_many(slots, rkeys)
+        cached = self._cache.peek_many(slots, row_keys)
         ingested_slots = self._ingested.slots
         others: list[int] = []
-        for at, (slot, rkey) in enumerate(zip(slots, rkeys, strict=True)):
+        for at, (slot, row_key) in enumerate(zip(slots, row_keys, strict=True)):
             if (
-                rkey in tables[slot]
-                or rkey in frozen[slot]
+                row_key in tables[slot]
+                or row_key in frozen[slot]
                 or cached[at]
                 or slot in ingested_slots
                 or not (
                     complete[slot]
-                    or complete_in.get(rkey[:BUCKET_BYTES], complete)[slot]
-                    or get_now(storage_key(slot, rkey)) == b""
+                    or complete_in.get(row_key[:BUCKET_BYTES], complete)[slot]
+                    or get_now(storage_key(slot, row_key)) == b""
                 )
             ):
                 others.append(at)
             else:
-                tables[slot][rkey] = records[at]
+                tables[slot][row_key] = records[at]
         if others:
-            is_put = bytearray(b"\x01") * len(rkeys)
+            is_put = bytearray(b"\x01") * len(row_keys)
             for at in others:
                 is_put[at] = 0
-            slots, rkeys = list(compress(slots, is_put)), list(compress(rkeys, is_put))
+            slots, row_keys = list(compress(slots, is_put)), list(compress(row_keys, is_put))
             records = list(compress(records, is_put))
-        self._note_written(slots, rkeys, [b""] * len(rkeys), records)
+        self._note_written(slots, row_keys, [b""] * len(row_keys), records)
         return others
 
-    def _convert(self, slot: int, rkey: bytes) -> None:
+    def _convert(self, slot: int, row_key: bytes) -> None:
         """Has the next flush store a collection as pages, which an earlier release has stored whole (S10)."""
-        is_live = self._live is None or rkey[:BUCKET_BYTES] in self._live
-        if self.writes_pages and is_live and may_have_pages(rkey) and self._frozen is None:
-            self._rewrite(slot, rkey)
+        is_live = self._live is None or row_key[:BUCKET_BYTES] in self._live
+        if self.writes_pages and is_live and may_have_pages(row_key) and self._frozen is None:
+            self._rewrite(slot, row_key)
 
-    def _rewrite(self, slot: int, rkey: bytes) -> bool:
+    def _rewrite(self, slot: int, row_key: bytes) -> bool:
         """Puts a record that the disk has lost into the memtable, if the cache has it. Returns whether it did."""
-        if rkey in self.tables[slot] or not (record := self._find_older(slot, rkey)):
+        if row_key in self.tables[slot] or not (record := self._find_older(slot, row_key)):
             return False
-        self.put(slot, rkey, None, record)
+        self.put(slot, row_key, None, record)
         return True
 
     def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
         """The same for a range, in steps."""
         count = 0
         for number, first in enumerate(lost.slots[:SHARDS]):
-            of_buckets = [rkey for bucket in self._memory_buckets.values() for rkey in bucket.row_keys(first)]
+            of_buckets = [row_key for bucket in self._memory_buckets.values() for row_key in bucket.row_keys(first)]
             cached = self._cache.row_keys(first) if number < self._cache.shard_count else []
-            for rkey in cached + of_buckets:
-                slot, is_live = slot_of_row(rkey), self._live is None or rkey[:BUCKET_BYTES] in self._live
-                if is_live and lost.covers(storage_key(slot, rkey)):
-                    self._rewrite(slot, rkey)
+            for row_key in cached + of_buckets:
+                slot, is_live = slot_of_row(row_key), self._live is None or row_key[:BUCKET_BYTES] in self._live
+                if is_live and lost.covers(storage_key(slot, row_key)):
+                    self._rewrite(slot, row_key)
                 count += 1
                 if not count % REWRITTEN_AT_ONCE:
                     yield
 
-    def _peek(self, slot: int, rkey: bytes) -> bytes | None:
+    def _peek(self, slot: int, row_key: bytes) -> bytes | None:
         """As `find`, for background work: it does not keep a key from being evicted."""
-        record = self.tables[slot].get(rkey)
-        return self._find_older(slot, rkey) if record is None else record
+        record = self.tables[slot].get(row_key)
+        return self._find_older(slot, row_key) if record is None else record
 
-    def _older_of(self, slot: int, rkey: bytes, base: bytes | None) -> bytes:
+    def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
         """The record that a `put` replaces, if the memtable has none."""
-        record = self._find_older(slot, rkey)
-        if record is None and base != b"" and not rkey.startswith(HINTS.prefix):  # hints are removed unread
+        record = self._find_older(slot, row_key)
+        if record is None and base != b"" and not row_key.startswith(HINTS.prefix):  # hints are removed unread
             self._summaries.doubt(slot)
         return record or b""
 
-    def _find_older(self, slot: int, rkey: bytes) -> bytes | None:
-        if self._lost and storage_key(slot, rkey) in self._lost:
+    def _find_older(self, slot: int, row_key: bytes) -> bytes | None:
+        if self._lost and storage_key(slot, row_key) in self._lost:
             return None
-        if self._dropped.slots and self._dropped.has(slot, rkey):
+        if self._dropped.slots and self._dropped.has(slot, row_key):
             return b""
         if self._frozen:
-            record = self._frozen[slot].get(rkey)
+            record = self._frozen[slot].get(row_key)
             if record is not None:
                 return record
-        if slot in self._ingested.slots and (record := self._ingested.get(slot, rkey)) is not None:
+        if slot in self._ingested.slots and (record := self._ingested.get(slot, row_key)) is not None:
             return record
-        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
-            record = bucket.get(slot, rkey)
+        if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
+            record = bucket.get(slot, row_key)
             if record is None:  # the snapshot is still loading, or the slot has linearizable keys
-                return self._cache.get(slot, rkey) if self._has_older else b""
+                return self._cache.get(slot, row_key) if self._has_older else b""
             return record
-        record = self._cache.get(slot, rkey)
+        record = self._cache.get(slot, row_key)
         if record is None and (
             self._complete[slot]
-            or (self._complete_in and self._complete_in.get(rkey[:BUCKET_BYTES], self._complete)[slot])
+            or (self._complete_in and self._complete_in.get(row_key[:BUCKET_BYTES], self._complete)[slot])
         ):
             return b""
         return record
 
-    def _evicted(self, rkey: bytes) -> None:
-        prefix = rkey[:BUCKET_BYTES]
+    def _evicted(self, row_key: bytes) -> None:
+        prefix = row_key[:BUCKET_BYTES]
         if not (self._complete_count or self._complete_in) or (self._live is not None and prefix not in self._live):
             return
-        slot = slot_of_row(rkey)
+        slot = slot_of_row(row_key)
         if prefix in self._complete_in:
             self._complete_in[prefix][slot] = 0
         self._complete_count -= self._complete[slot]

@@ -222,9 +222,11 @@ class SlotDrops:
     def _forget_marks(self) -> Iterator[None]:
         """Removes what tombstone collection remembers of the rows."""
         remains, has = self._summaries.remains, self._dropped.has
-        rkeys = list(remains.by_row)
-        for at in range(0, len(rkeys), RUN_ROWS):
-            remains.strike_out([rkey for rkey in rkeys[at : at + RUN_ROWS] if has(slot_of_row(rkey), rkey)])
+        row_keys = list(remains.by_row)
+        for at in range(0, len(row_keys), RUN_ROWS):
+            remains.strike_out(
+                [row_key for row_key in row_keys[at : at + RUN_ROWS] if has(slot_of_row(row_key), row_key)]
+            )
             yield
         yield from self._summaries.expired.clear_rows(has)
 
@@ -233,7 +235,7 @@ class SlotDrops:
         yield from self._forget_marks()
         summaries, is_hidden = self._summaries, self._dropped.has
         for slot in slots:
-            is_written = any(not rkey.startswith(HINTS.prefix) for rkey in self._memtable()[slot])
+            is_written = any(not row_key.startswith(HINTS.prefix) for row_key in self._memtable()[slot])
             if not (is_written or self._engine.damage.lost):
                 for prefix in filter(partial(is_hidden, slot), list(summaries.buckets)):
                     if slot in (bucket := summaries.buckets[prefix]).entries:

@@ -72,9 +72,9 @@ class PageFlush:
     def is_prepared(self) -> bool:
         return not self._unprepared and len(self._staged) == len(self._stagings)
 
-    def _prepare(self, rkey: bytes, slot: int) -> None:
-        key = storage_key(slot, rkey)
-        record = LOST if key in self._lost_before else self._tables[slot].get(rkey)
+    def _prepare(self, row_key: bytes, slot: int) -> None:
+        key = storage_key(slot, row_key)
+        record = LOST if key in self._lost_before else self._tables[slot].get(row_key)
         if record is None:  # its bucket was emptied
             return
         try:
@@ -83,25 +83,25 @@ class PageFlush:
             if not fault.is_lasting:
                 raise
             writer = self._writer(key, LOST)
-            self.lost.append((slot, rkey))
-        self._writers[key] = slot, rkey, writer
-        writer.free_pages(was_lost=writer.record is LOST or rkey in self._damaged)
+            self.lost.append((slot, row_key))
+        self._writers[key] = slot, row_key, writer
+        writer.free_pages(was_lost=writer.record is LOST or row_key in self._damaged)
 
     def prepare_small_changes(self) -> Iterator[None]:
         """Runs on the event loop, one collection in each step, and leaves the others to `prepare`. It raises the same errors.
 
         A worker would compute without pauses, and the loop would have to win the interpreter lock back after each system call.
         """
-        for rkey, slot in () if self._reader.unfinished else self._unprepared.copy().items():
-            if self._is_small_change(rkey, slot):
+        for row_key, slot in () if self._reader.unfinished else self._unprepared.copy().items():
+            if self._is_small_change(row_key, slot):
                 with suppress(PageCold):  # B4: the worker reads that page.
-                    without_waiting(self._prepare, rkey, slot)
-                    del self._unprepared[rkey]
+                    without_waiting(self._prepare, row_key, slot)
+                    del self._unprepared[row_key]
             yield
 
-    def _is_small_change(self, rkey: bytes, slot: int) -> bool:
+    def _is_small_change(self, row_key: bytes, slot: int) -> bool:
         """Says whether the record differs from its stored head in only a few pages."""
-        key, record = storage_key(slot, rkey), self._tables[slot].get(rkey, b"")
+        key, record = storage_key(slot, row_key), self._tables[slot].get(row_key, b"")
         if (stored := snapshot_in(record)) is None or key in self._lost_before or not self._may_have_pages(key):
             return False
         return stored.key == key and stored.is_stored_head and memory_size_of(record) <= PREPARED_ON_LOOP
@@ -168,11 +168,11 @@ class PageFlush:
         self._free_list.commit()
         self._reader.unfinished, cache = {}, self._reader.cache
         while self._writers:
-            _, (slot, rkey, writer) = self._writers.popitem()
+            _, (slot, row_key, writer) = self._writers.popitem()
             record = writer.commit()
-            if rkey in self._tables[slot] and record is not LOST:
-                self._tables[slot][rkey] = record
-                self._on_stored(slot, rkey)
+            if row_key in self._tables[slot] and record is not LOST:
+                self._tables[slot][row_key] = record
+                self._on_stored(slot, row_key)
             yield from self._uncache(writer.freed_keys())
             while writer.pages:
                 cache.insert_flushed(*writer.pages.pop())

@@ -40,42 +40,42 @@ class LostCollections:
         faults = self._reader.faults
         while faults:
             fault = faults.popleft()
-            slot, rkey = split_storage_key(fault.snapshot.key)
+            slot, row_key = split_storage_key(fault.snapshot.key)
             if not fault.is_lasting:
                 self._summaries.doubt(slot)  # `lifetime` may have had to guess
-            elif self._peek(slot, rkey) is not None:
-                self._judge(slot, rkey, fault)
+            elif self._peek(slot, row_key) is not None:
+                self._judge(slot, row_key, fault)
             else:  # if too many loads wait, the next reader of the page tells again
-                self._reads.load(slot, rkey, partial(self._judge, slot, rkey, fault))
+                self._reads.load(slot, row_key, partial(self._judge, slot, row_key, fault))
 
-    def lose(self, slot: int, rkey: bytes) -> None:
-        if self._is_void(rkey):
+    def lose(self, slot: int, row_key: bytes) -> None:
+        if self._is_void(row_key):
             return
-        self._summaries.settle_rows([rkey])
+        self._summaries.settle_rows([row_key])
         self._summaries.doubt(slot)
-        self._reader.lost.add(storage_key(slot, rkey))
+        self._reader.lost.add(storage_key(slot, row_key))
         self._reads.flushes += 1  # as after a flush, reads and listings that are under way begin again
-        self._on_lost(slot, rkey)
+        self._on_lost(slot, row_key)
 
     def freeze(self, tables: Tables) -> dict[bytes, int]:
         """A flush of these tables begins. Returns the slots of the lost records by row key, and forgets the replaced ones."""
         slots = {}
         for key in sorted(self._reader.lost):
-            slot, rkey = split_storage_key(key)
-            slots[rkey] = slot
-            if rkey in tables[slot] or self._is_void(rkey):
+            slot, row_key = split_storage_key(key)
+            slots[row_key] = slot
+            if row_key in tables[slot] or self._is_void(row_key):
                 self._reader.lost.remove(key)
         return slots
 
-    def _judge(self, slot: int, rkey: bytes, fault: PageFault) -> None:
-        state = collection_in(self._peek(slot, rkey) or b"")
+    def _judge(self, slot: int, row_key: bytes, fault: PageFault) -> None:
+        state = collection_in(self._peek(slot, row_key) or b"")
         if state is not None and {*_since(state.rows.snapshot)} & {*_since(fault.snapshot, fault.reference)}:
-            self.lose(slot, rkey)
+            self.lose(slot, row_key)
         else:
             self._summaries.doubt(slot)
 
-    def _is_void(self, rkey: bytes) -> bool:
-        return self._summaries.bucket_of(rkey[:BUCKET_BYTES]) is None
+    def _is_void(self, row_key: bytes) -> bool:
+        return self._summaries.bucket_of(row_key[:BUCKET_BYTES]) is None
 
 
 def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:

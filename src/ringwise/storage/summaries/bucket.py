@@ -24,10 +24,10 @@ class SlotSummary(NamedTuple):
     counts: int = 0  # packed (core/local/counts.py)
 
     @classmethod
-    def of(cls, rkey: bytes, terms: int, counts: int) -> SlotSummary:
+    def of(cls, row_key: bytes, terms: int, counts: int) -> SlotSummary:
         """Of one row, or of its change."""
-        terms = 0 if is_memory_row(rkey) else terms
-        return cls(terms << 64 * leaf_of(0, key_of(rkey)), terms, counts)
+        terms = 0 if is_memory_row(row_key) else terms
+        return cls(terms << 64 * leaf_of(0, key_of(row_key)), terms, counts)
 
     def plus(self, other: SlotSummary) -> SlotSummary:
         return SlotSummary(self.leaves ^ other.leaves, self.root ^ other.root, self.counts + other.counts)

@@ -62,8 +62,8 @@ class ReplayedRows:
         ready[:] = summaries.unknown.translate(b"\1" + bytes(255))
         for slot, table in self._left:
             ready[slot] = 0
-            for rkey in table if summaries.expired.count else ():
-                summaries.expired.mark(slot, rkey, None)
+            for row_key in table if summaries.expired.count else ():
+                summaries.expired.mark(slot, row_key, None)
 
     @property
     def is_done(self) -> bool:
@@ -101,32 +101,32 @@ class ReplayedRows:
             for row in table.items():
                 groups[slot, row[0][:BUCKET_BYTES]].append(row)
         groups = {name: rows for name, rows in groups.items() if name[1] != HINTS.prefix}
-        stored = self._stored([(slot, rkey) for (slot, _), rows in groups.items() for rkey, _ in rows])
+        stored = self._stored([(slot, row_key) for (slot, _), rows in groups.items() for row_key, _ in rows])
         for (slot, prefix), rows in groups.items():
             leaves = root = counted = 0
-            for (rkey, record), before in zip(rows, stored, strict=False):
+            for (row_key, record), before in zip(rows, stored, strict=False):
                 if record[FORM_AT:COUNT_AT] == _PLAIN and before == b"":
-                    terms = hashed(rkey + record[:CHECKSUM_BYTES])
-                    counted += (len(rkey) + len(record) << SIZE_AT) + PLAIN_KEY
+                    terms = hashed(row_key + record[:CHECKSUM_BYTES])
+                    counted += (len(row_key) + len(record) << SIZE_AT) + PLAIN_KEY
                 elif (
                     before
                     and record[FORM_AT:COUNT_AT] == _PLAIN == before[FORM_AT:COUNT_AT]
                     and xxh3_64_digest(before[FORM_AT:]) == before[:CHECKSUM_BYTES]
                 ):
-                    terms = hashed(rkey + record[:CHECKSUM_BYTES]) ^ hashed(rkey + before[:CHECKSUM_BYTES])
+                    terms = hashed(row_key + record[:CHECKSUM_BYTES]) ^ hashed(row_key + before[:CHECKSUM_BYTES])
                     counted += len(record) - len(before) << SIZE_AT
                 elif (intact := checked(before)) is None:
                     result.damaged.add(slot)
                     continue
                 else:
                     if has_pages(intact):
-                        result.paged[rkey] = slot
+                        result.paged[row_key] = slot
                     life, life_before = lifetime(record), lifetime(intact)
-                    terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, intact[:CHECKSUM_BYTES])
-                    counted += counts.pack(rkey, record, life) - counts.pack(rkey, intact, life_before)
+                    terms = term(row_key, record[:CHECKSUM_BYTES]) ^ term(row_key, intact[:CHECKSUM_BYTES])
+                    counted += counts.pack(row_key, record, life) - counts.pack(row_key, intact, life_before)
                     if self._summaries.deaths.needs_entry(life, life_before.due_ms):
-                        result.deaths.append((rkey, life.look_ms))
-                leaves ^= terms << 64 * (hashed(key_of(rkey)) >> HASH_SHIFT)
+                        result.deaths.append((row_key, life.look_ms))
+                leaves ^= terms << 64 * (hashed(key_of(row_key)) >> HASH_SHIFT)
                 root ^= terms
             is_hashed = not is_memory_row(prefix)
             result.changes[slot, prefix] = SlotSummary(leaves * is_hashed, root * is_hashed, counted)
@@ -137,7 +137,7 @@ class ReplayedRows:
         stored: Iterator[bytes | None] = repeat(b"")
         if not self._is_empty:
             stored = read_each(self._engine, list(starmap(storage_key, rows)), READ_KEYS)
-        return map(self._unfinished.get, [rkey for _, rkey in rows], stored)
+        return map(self._unfinished.get, [row_key for _, row_key in rows], stored)
 
     def _apply(self, slots: list[int], result: _Result | BaseException) -> None:
         if isinstance(result, BaseException):
@@ -149,8 +149,8 @@ class ReplayedRows:
         summaries.paged |= result.paged
         for (slot, prefix), change in result.changes.items():
             summaries.add(slot, prefix, change)
-        for rkey, due_ms in result.deaths:
-            summaries.deaths.add(rkey, due_ms)
+        for row_key, due_ms in result.deaths:
+            summaries.deaths.add(row_key, due_ms)
         for slot in result.damaged:
             summaries.doubt(slot)
         unfinished = {*chain(*self._jobs), *(slot for slot, _ in islice(self._left, 1))}

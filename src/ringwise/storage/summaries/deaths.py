@@ -68,8 +68,8 @@ class FrozenDeaths:
 
     def _new_rows(self) -> Iterator[tuple[bytes, bytes]]:
         for second in sorted(self.entries):
-            rkeys, values = iter(self.entries[second]), []
-            while some := list(islice(rkeys, ROW_KEYS)):
+            row_keys, values = iter(self.entries[second]), []
+            while some := list(islice(row_keys, ROW_KEYS)):
                 values.append(msgspec.msgpack.encode(some))
             yield from sorted((_key_of(self._kind, second) + xxh3_64_digest(value), value) for value in values)
 
@@ -94,19 +94,19 @@ class DeathIndex:
         self._first_flushed = _SECOND_MAX  # the least second that a flush has written since a read of the engine began
         self._again_ms = 0  # when the engine is read from its first row
 
-    def add(self, rkey: bytes, due_ms: int, now_ms: int = 0) -> None:
-        latest_ms = (now_ms or self.now_ms) + (AHEAD_IN_CACHES_MS if is_memory_row(rkey) else AHEAD_MS)
+    def add(self, row_key: bytes, due_ms: int, now_ms: int = 0) -> None:
+        latest_ms = (now_ms or self.now_ms) + (AHEAD_IN_CACHES_MS if is_memory_row(row_key) else AHEAD_MS)
         second = min(_SECOND_MAX, -(-min(due_ms, latest_ms) // 1000))
         entries = self._entries.get(second)
         if entries is None:
             entries = self._entries[second] = {}
             heappush(self._seconds, second)
-        self.unflushed += rkey not in entries
-        entries[rkey] = None
+        self.unflushed += row_key not in entries
+        entries[row_key] = None
 
-    def park(self, rkey: bytes, dead_ms: int) -> None:
+    def park(self, row_key: bytes, dead_ms: int) -> None:
         """Adds an entry at a past second that follows from the name. So a key that dies often has one for each flush."""
-        self.add(rkey, min(dead_ms, 1000 * (xxh3_64_digest(rkey)[0] % PARKED_SECONDS)))
+        self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
         """Returns whether a write has to add an entry, if the record before it was due at `before_ms`."""
@@ -137,15 +137,15 @@ class DeathIndex:
             self._first_flushed = _SECOND_MAX
             self._worker.submit(partial(self.read, start, last, limit), partial(self._add_read, then))
             return
-        rkeys: list[bytes] = []
-        while self._seconds and self._seconds[0] <= last and len(rkeys) < limit:
+        row_keys: list[bytes] = []
+        while self._seconds and self._seconds[0] <= last and len(row_keys) < limit:
             entries = self._entries[self._seconds[0]]
-            rkeys += [entries.popitem()[0] for _ in range(min(len(entries), limit - len(rkeys)))]
+            row_keys += [entries.popitem()[0] for _ in range(min(len(entries), limit - len(row_keys)))]
             if not entries:
                 del self._entries[heappop(self._seconds)]
-        self.unflushed -= len(rkeys)
-        self._in_hand = rkeys, []
-        then(rkeys)
+        self.unflushed -= len(row_keys)
+        self._in_hand = row_keys, []
+        then(row_keys)
 
     def drop_taken(self) -> None:
         """Removes the entries that were taken. The caller adds those that are still needed in the same turn."""
@@ -154,8 +154,8 @@ class DeathIndex:
         self._in_hand = [], []
 
     def freeze(self) -> FrozenDeaths:
-        for rkey in self._in_hand[0]:
-            self.add(rkey, self.now_ms)
+        for row_key in self._in_hand[0]:
+            self.add(row_key, self.now_ms)
         self._frozen = FrozenDeaths(self._kind, self._entries, self._taken)
         self._entries, self._seconds, self._taken, self.unflushed = {}, [], set(), 0
         return self._frozen
@@ -174,26 +174,26 @@ class DeathIndex:
 
     def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
         """The entries of these seconds that are in memory, which stay there, and where `read` finds the others."""
-        rkeys: list[bytes] = []
+        row_keys: list[bytes] = []
         for entries in (self._frozen.entries if self._frozen else {}, self._entries):
             seconds = range(first, last + 1) if last - first < len(entries) else sorted(entries)
             for second in seconds:
-                rkeys += entries.get(second, ()) if first <= second <= last else ()
-        return rkeys, _key_of(self._kind, first)
+                row_keys += entries.get(second, ()) if first <= second <= last else ()
+        return row_keys, _key_of(self._kind, first)
 
     def read(self, start: bytes, last: int, limit: int) -> Page:
         """In a worker: about `limit` entries of the engine, up to the second `last`."""
-        rkeys: list[bytes] = []
+        row_keys: list[bytes] = []
         keys: list[bytes] = []
         rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)
         while page := self._engine.summaries(start, _key_of(self._kind, _SECOND_MAX) + b"\xff" * 9, rows):
             for key, value in page:
-                if _second_in(key) > last or len(rkeys) >= limit:
-                    return rkeys, keys, key
-                rkeys += _decode(value)
+                if _second_in(key) > last or len(row_keys) >= limit:
+                    return row_keys, keys, key
+                row_keys += _decode(value)
                 keys.append(key)
             start = page[-1][0] + b"\0"
-        return rkeys, keys, None
+        return row_keys, keys, None
 
     def _add_read(self, then: Callable[[list[bytes]], None], read: Page | BaseException) -> None:
         if isinstance(read, (ReadFailed, *UNDECODABLE)):  # if it lasts, the scrub adds the entries that are overdue
@@ -201,10 +201,10 @@ class DeathIndex:
             read = [], [], _key_of(self._kind, self.now_ms // 1000 + 1)
         if isinstance(read, BaseException):
             raise read  # a bug
-        rkeys, keys, self._next_key = read
+        row_keys, keys, self._next_key = read
         self._go_back()
         self._in_hand = [], keys
-        then(rkeys)
+        then(row_keys)
 
 
 def _key_of(kind: bytes, second: int) -> bytes:

@@ -45,7 +45,7 @@ Found: TypeAlias = tuple[int, bytes, bytes]  # slot, row key and record
 
 class Verdict(Struct, gc=False):
     slot: int
-    rkey: bytes
+    row_key: bytes
     due_ms: int
     checksum: bytes
     is_accepted: bool = False
@@ -78,43 +78,53 @@ class DueRecords:
     def _parked_ms(self, question: DueQuestion) -> int:
         return NEVER if question.on_dead else self._summaries.parked.first_ms
 
-    def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
-        self._summaries.settle_rows(rkeys)
-        self._judge_all(DueQuestion(until_ms, len(rkeys), _NO_SLOTS, bool, 0), rkeys, lambda _: then())
+    def read_remains(self, row_keys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
+        self._summaries.settle_rows(row_keys)
+        self._judge_all(DueQuestion(until_ms, len(row_keys), _NO_SLOTS, bool, 0), row_keys, lambda _: then())
 
     def _look_up(self, question: DueQuestion, then: DueCallback, taken: list[bytes]) -> None:
         summaries, known = self._summaries, self._summaries.remains
         summaries.settle_rows(taken)  # or the index would compare the next change with a state before this one
         gone = known.take_gone(taken)
-        rkeys = [rkey for rkey in dict.fromkeys(taken) if rkey not in gone and rkey[:BUCKET_BYTES] in summaries.buckets]
-        self._judge_all(question, rkeys, partial(self._answer, question, then, len(taken), self._flushes()))
+        row_keys = [
+            row_key
+            for row_key in dict.fromkeys(taken)
+            if row_key not in gone and row_key[:BUCKET_BYTES] in summaries.buckets
+        ]
+        self._judge_all(question, row_keys, partial(self._answer, question, then, len(taken), self._flushes()))
 
-    def _judge_all(self, question: DueQuestion, rkeys: Sequence[bytes], then: Callable[[list[Verdict]], None]) -> None:
+    def _judge_all(
+        self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
+    ) -> None:
         """Of settled rows. It keeps the remains of the dead ones."""
-        slots, known = list(map(slot_of_row, rkeys)), self._summaries.remains
+        slots, known = list(map(slot_of_row, row_keys)), self._summaries.remains
         verdicts: list[Verdict] = []
         cold: list[tuple[int, bytes]] = []
         collections: list[Found] = []
-        for slot, rkey, record in zip(slots, rkeys, self._peek(slots, rkeys), strict=True):
-            remains = None if question.on_dead else known.by_row.get(rkey)
+        for slot, row_key, record in zip(slots, row_keys, self._peek(slots, row_keys), strict=True):
+            remains = None if question.on_dead else known.by_row.get(row_key)
             if (record := remains.record if remains else record) is None:
-                cold.append((slot, rkey))
+                cold.append((slot, row_key))
             elif record and not is_simple(record):  # a collection may take a hundred times as long as a value
-                collections.append((slot, rkey, record))
+                collections.append((slot, row_key, record))
             elif record:
-                verdicts.append(self._judge(question, slot, rkey, record))
+                verdicts.append(self._judge(question, slot, row_key, record))
         # Of a key whose pages are lost, the engine may have an older record (S10).
-        unwritten = set() if self._engine.pages.lost else {rkey for rkey in rkeys if rkey not in known.by_row}
+        unwritten = (
+            set() if self._engine.pages.lost else {row_key for row_key in row_keys if row_key not in known.by_row}
+        )
         known.reading.append(unwritten)
 
         def done(read: tuple[list[Verdict], list[Found]] | BaseException) -> None:
             if isinstance(read, BaseException):
                 raise read  # a bug: `_read` raises nothing
             verdicts.extend(read[0])
-            verdicts.extend([self._judge(question, slot, rkey, checked(record)) for slot, rkey, record in read[1]])
+            verdicts.extend(
+                [self._judge(question, slot, row_key, checked(record)) for slot, row_key, record in read[1]]
+            )
             self._summaries.settle_rows(())
             known.reading = [each for each in known.reading if each is not unwritten]
-            known.add([(each.rkey, each.remains) for each in verdicts if each.remains and each.rkey in unwritten])
+            known.add([(each.row_key, each.remains) for each in verdicts if each.remains and each.row_key in unwritten])
             then(verdicts)
 
         if cold or collections:
@@ -128,34 +138,34 @@ class DueRecords:
     ) -> tuple[list[Verdict], list[Found]]:
         """In a worker. It leaves short values to the event loop, with which it would contend for the interpreter."""
         verdicts, short = [], []
-        for (slot, rkey), record in zip(rows, read_each(self._engine, keys, READ_KEYS), strict=True):
+        for (slot, row_key), record in zip(rows, read_each(self._engine, keys, READ_KEYS), strict=True):
             if record and len(record) <= SHORT_BYTES and is_simple(record):
-                short.append((slot, rkey, record))
+                short.append((slot, row_key, record))
             else:
-                verdicts.append(self._judge(question, slot, rkey, checked(record)))
+                verdicts.append(self._judge(question, slot, row_key, checked(record)))
         return verdicts + [self._judge(question, *each) for each in collections], short
 
-    def _judge(self, question: DueQuestion, slot: int, rkey: bytes, record: bytes | None) -> Verdict:
+    def _judge(self, question: DueQuestion, slot: int, row_key: bytes, record: bytes | None) -> Verdict:
         if record is None:  # damaged: it is looked at again, when the scrub or a client has had it repaired (S4)
-            return Verdict(slot, rkey, 0, b"")
+            return Verdict(slot, row_key, 0, b"")
         life, until_ms = lifetime(record), question.until_ms
         due_ms, has_expired = life.due_ms, 0 < life.ends_ms <= until_ms
-        is_due = due_ms <= until_ms and question.wanted[slot] and rkey[:BUCKET_BYTES] in self._summaries.live
+        is_due = due_ms <= until_ms and question.wanted[slot] and row_key[:BUCKET_BYTES] in self._summaries.live
         stays = question.is_held_up or life.lingers or life.ends_ms < until_ms - OVERDUE_PAUSES * question.pause_ms
-        verdict = Verdict(slot, rkey, due_ms if has_expired else life.look_ms, record[:CHECKSUM_BYTES])
+        verdict = Verdict(slot, row_key, due_ms if has_expired else life.look_ms, record[:CHECKSUM_BYTES])
         if has_expired and stays:
-            known = self._summaries.remains.by_row.get(rkey)
-            counted = known.counted if known and known.record is record else counts.pack(rkey, record, life)
+            known = self._summaries.remains.by_row.get(row_key)
+            counted = known.counted if known and known.record is record else counts.pack(row_key, record, life)
             verdict.marked_size = counted >> counts.SIZE_AT
         if question.on_dead and (dead_ms := max(due_ms, life.ends_ms)) <= until_ms:
             if is_due and _is_dead(record, until_ms):
-                question.on_dead(rkey, record)
+                question.on_dead(row_key, record)
             is_recent = dead_ms > until_ms - PAUSES_MAX * question.pause_ms
-            verdict.may_be_reclaimed = has_expired or bool(is_internal_key(key_of(rkey)))
+            verdict.may_be_reclaimed = has_expired or bool(is_internal_key(key_of(row_key)))
             verdict.is_parked = not (is_recent and verdict.may_be_reclaimed)
             verdict.due_ms = dead_ms or wall_of(max_stamp(record))
             return verdict
-        verdict.remains = remains_of(slot, rkey, record, life, until_ms) if due_ms <= until_ms else None
+        verdict.remains = remains_of(slot, row_key, record, life, until_ms) if due_ms <= until_ms else None
         verdict.is_accepted = bool(is_due) and (verdict.remains is not None or question.accepts(record))
         return verdict
 
@@ -164,15 +174,15 @@ class DueRecords:
         summaries = self._summaries
         if not summaries.expired.count:
             verdicts = [each for each in verdicts if each.marked_size]
-        slots, rkeys = [each.slot for each in verdicts], [each.rkey for each in verdicts]
-        summaries.settle_rows(rkeys)
+        slots, row_keys = [each.slot for each in verdicts], [each.row_key for each in verdicts]
+        summaries.settle_rows(row_keys)
         again = []
-        for each, record in zip(verdicts, self._peek(slots, rkeys), strict=True):
+        for each, record in zip(verdicts, self._peek(slots, row_keys), strict=True):
             if record is None and is_flushed:
-                again += [(each.rkey, 0)] * bool(each.marked_size)
+                again += [(each.row_key, 0)] * bool(each.marked_size)
             elif record is None or record[:CHECKSUM_BYTES] == each.checksum:
-                is_counted = summaries.bucket_of(each.rkey[:BUCKET_BYTES]) is not None
-                summaries.expired.mark(each.slot, each.rkey, each.marked_size if is_counted else None)
+                is_counted = summaries.bucket_of(each.row_key[:BUCKET_BYTES]) is not None
+                summaries.expired.mark(each.slot, each.row_key, each.marked_size if is_counted else None)
         return again
 
     def _answer(
@@ -191,16 +201,16 @@ class DueRecords:
             self._summaries.expired.latest_ms = max(self._summaries.expired.latest_ms, now_ms)
         for each in verdicts:
             if each.is_parked:
-                self._summaries.parked.park(each.rkey, each.due_ms)
+                self._summaries.parked.park(each.row_key, each.due_ms)
                 if each.may_be_reclaimed:
-                    again.append((each.rkey, 2 * now_ms - each.due_ms))
+                    again.append((each.row_key, 2 * now_ms - each.due_ms))
             elif each.due_ms < NEVER:
-                again.append((each.rkey, each.due_ms))
+                again.append((each.row_key, each.due_ms))
         self._index.drop_taken()
-        for rkey, due_ms in again:
-            deaths.add(rkey, next_look_ms(due_ms))
+        for row_key, due_ms in again:
+            deaths.add(row_key, next_look_ms(due_ms))
         next_ms = min(deaths.first_ms, self._parked_ms(question))
-        then([(each.rkey, each.checksum) for each in verdicts if each.is_accepted], looked, next_ms)
+        then([(each.row_key, each.checksum) for each in verdicts if each.is_accepted], looked, next_ms)
 
 
 def _is_dead(record: bytes, wall_ms: int) -> bool:

@@ -51,9 +51,9 @@ class ExpiredKeys:
     def count_in(self, prefix: bytes) -> int:
         return self._by_bucket[prefix]
 
-    def mark(self, slot: int, rkey: bytes, size: int | None) -> None:
+    def mark(self, slot: int, row_key: bytes, size: int | None) -> None:
         """Sets the mark of a row that counts with this size. None takes it away."""
-        hashed, prefix = xxh3_64_digest(rkey), rkey[:BUCKET_BYTES]
+        hashed, prefix = xxh3_64_digest(row_key), row_key[:BUCKET_BYTES]
         name, mark = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2), slot.to_bytes(2) + hashed[2:]
         group = self._groups.get(name, b"")
         at = group.find(mark)

@@ -55,20 +55,20 @@ class Expiries:
             self._deaths.kept_from, self._reads_past = 0, True
         self._buckets = buckets
 
-    def note(self, rkey: bytes, due_before_ms: int, life: Lifetime) -> None:
+    def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
         """A write is settled."""
-        if rkey[:BUCKET_NUMBER_BYTES] not in self._buckets:
+        if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return
         if life.fields_ms <= life.ends_ms and life.fields_ms < NEVER:
-            self._look_again(rkey, life.fields_ms)
+            self._look_again(row_key, life.fields_ms)
         elif 0 < life.ends_ms < NEVER and not 1000 * self._second + SURELY_AHEAD_MS < due_before_ms <= life.ends_ms:
-            self._look_again(rkey, life.ends_ms)
+            self._look_again(row_key, life.ends_ms)
 
-    def _look_again(self, rkey: bytes, ends_ms: int) -> None:
+    def _look_again(self, row_key: bytes, ends_ms: int) -> None:
         if self._second < 0 or ends_ms <= 1000 * self._second:
-            self._late[rkey] = None
+            self._late[row_key] = None
         else:
-            self._deaths.add(rkey, ends_ms, 1000 * self._second)
+            self._deaths.add(row_key, ends_ms, 1000 * self._second)
 
     @property
     def has_more(self) -> bool:
@@ -88,14 +88,14 @@ class Expiries:
         if self._next_row is not None and len(self._due) < PAGE_KEYS:
             self._submit(partial(self._deaths.read, self._next_row, self._second, 8 * PAGE_KEYS), self._add_page)
         elif self._due:
-            rkeys = [rkey for rkey in self._due[-PAGE_KEYS:] if rkey[:BUCKET_BYTES] in self._summaries.live]
-            rkeys = [rkey for rkey in rkeys if rkey[:BUCKET_NUMBER_BYTES] in self._buckets]
+            row_keys = [row_key for row_key in self._due[-PAGE_KEYS:] if row_key[:BUCKET_BYTES] in self._summaries.live]
+            row_keys = [row_key for row_key in row_keys if row_key[:BUCKET_NUMBER_BYTES] in self._buckets]
             del self._due[-PAGE_KEYS:]
-            rows = zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True)
-            if cold := [rkey for rkey, record in rows if record is None]:
-                self._submit(partial(self._read, cold, until_ms), partial(self._judge, until_ms, then, rkeys))
+            rows = zip(row_keys, self._peek(list(map(slot_of_row, row_keys)), row_keys), strict=True)
+            if cold := [row_key for row_key, record in rows if record is None]:
+                self._submit(partial(self._read, cold, until_ms), partial(self._judge, until_ms, then, row_keys))
             else:
-                self._judge(until_ms, then, rkeys, {})
+                self._judge(until_ms, then, row_keys, {})
 
     def _submit(self, job: Callable[[], T], then: Callable[[T], None]) -> None:
         def done(result: T | BaseException) -> None:
@@ -111,29 +111,31 @@ class Expiries:
         self._worker.submit(job, done)
 
     def _add_page(self, page: Page) -> None:
-        rkeys, rows, next_row = page
-        self._due += reversed(rkeys)
+        row_keys, rows, next_row = page
+        self._due += reversed(row_keys)
         self._next_row = next_row if rows else None
 
-    def _read(self, rkeys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
+    def _read(self, row_keys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
         """In a worker: the expiries of these keys."""
-        records = map(checked, read_each(self._engine, [storage_key(slot_of_row(rkey), rkey) for rkey in rkeys]))
-        return dict(zip(rkeys, (_expiries_of(each, until_ms) if each else _NONE for each in records), strict=True))
+        records = map(
+            checked, read_each(self._engine, [storage_key(slot_of_row(row_key), row_key) for row_key in row_keys])
+        )
+        return dict(zip(row_keys, (_expiries_of(each, until_ms) if each else _NONE for each in records), strict=True))
 
     def _judge(
-        self, until_ms: int, then: ExpiredCallback, rkeys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
+        self, until_ms: int, then: ExpiredCallback, row_keys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
     ) -> None:
         """A record in memory is newer than what the worker has read."""
         expired = []
-        for rkey, record in zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True):
-            if record is None and rkey not in on_disk:  # it has left the memory while the worker read the others
-                self._due.append(rkey)
+        for row_key, record in zip(row_keys, self._peek(list(map(slot_of_row, row_keys)), row_keys), strict=True):
+            if record is None and row_key not in on_disk:  # it has left the memory while the worker read the others
+                self._due.append(row_key)
                 continue
-            last_ms, what, next_ms = on_disk[rkey] if record is None else _expiries_of(record, until_ms)
+            last_ms, what, next_ms = on_disk[row_key] if record is None else _expiries_of(record, until_ms)
             if last_ms:
-                expired.append((last_ms, rkey, what))
+                expired.append((last_ms, row_key, what))
             if next_ms < NEVER:
-                self._look_again(rkey, next_ms)
+                self._look_again(row_key, next_ms)
         then(expired, 1000 * (self._deaths.kept_from - 1))
 
 

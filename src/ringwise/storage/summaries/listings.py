@@ -39,7 +39,7 @@ class Entry(NamedTuple):
     """A row. Only a listing that is `counted` has the last three."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     digest: bytes
     counts: int = 0
     due_ms: int = NEVER
@@ -132,20 +132,20 @@ class Listings:
             self._end(listing, None)
             return
         listing.upto = upto
-        listing.rows = [(position >> POSITION_BITS, rkey) for position, rkey in names]
+        listing.rows = [(position >> POSITION_BITS, row_key) for position, row_key in names]
         listing.older = {}
         memtable, *frozen = self._layers()
         cold: list[tuple[int, bytes]] = []
-        for slot, rkey in listing.rows:
-            if rkey in memtable[slot]:
+        for slot, row_key in listing.rows:
+            if row_key in memtable[slot]:
                 continue
-            record = next((layer[slot][rkey] for layer in frozen if rkey in layer[slot]), None)
+            record = next((layer[slot][row_key] for layer in frozen if row_key in layer[slot]), None)
             if record is None:
-                cold.append((slot, rkey))
+                cold.append((slot, row_key))
             elif self._waits_for_pages(listing, record):
                 return
             else:  # it may leave memory before the listing ends, after a flush that is counted already
-                listing.older[rkey] = _entry(slot, rkey, record, listing.counted)
+                listing.older[row_key] = _entry(slot, row_key, record, listing.counted)
         if cold:
             self._worker.submit(partial(_read, self._engine, cold, listing.counted), partial(self._complete, listing))
         else:
@@ -159,23 +159,23 @@ class Listings:
         if has_new_rows or (listing.live, listing.flushes) != (summaries.live, self._flushes()):
             self._begin(listing)
             return
-        listing.older.update((entry.rkey, entry) for entry in read)
+        listing.older.update((entry.row_key, entry) for entry in read)
         rows, wanted = listing.rows, listing.wanted
         summaries.fold()
-        for rkey in sorted((summaries.folded or set()).difference(rkey for _, rkey in rows)):
-            slot = slot_of_row(rkey)
-            is_wanted = rkey[:BUCKET_BYTES] in listing.live and (not wanted or wanted[slot])
-            if is_wanted and listing.start <= position_of(slot, key_of(rkey)) < listing.upto:
-                rows.append((slot, rkey))
+        for row_key in sorted((summaries.folded or set()).difference(row_key for _, row_key in rows)):
+            slot = slot_of_row(row_key)
+            is_wanted = row_key[:BUCKET_BYTES] in listing.live and (not wanted or wanted[slot])
+            if is_wanted and listing.start <= position_of(slot, key_of(row_key)) < listing.upto:
+                rows.append((slot, row_key))
         if listing.counted:
-            summaries.settle_rows([rkey for _, rkey in rows])
+            summaries.settle_rows([row_key for _, row_key in rows])
         layers = self._layers()
         entries: list[Entry] = []
-        for slot, rkey in rows:
-            record = next((layer[slot][rkey] for layer in layers if rkey in layer[slot]), None)
+        for slot, row_key in rows:
+            record = next((layer[slot][row_key] for layer in layers if row_key in layer[slot]), None)
             if record is not None and self._waits_for_pages(listing, record):
                 return
-            entries.append(listing.older[rkey] if record is None else _entry(slot, rkey, record, listing.counted))
+            entries.append(listing.older[row_key] if record is None else _entry(slot, row_key, record, listing.counted))
         self._end(listing, [entry for entry in entries if entry.digest])
 
     def _waits_for_pages(self, listing: Listing, record: bytes) -> bool:
@@ -204,15 +204,15 @@ class Listings:
         # Otherwise nearly all leaves are empty, and the listing has another purpose.
         if has_all and 0 < end - first <= 4 * max(1, len(entries)) + 64:
             self._correct_leaves(range(first, end), entries)
-        then([(entry.rkey, entry.digest) for entry in entries], upto)
+        then([(entry.row_key, entry.digest) for entry in entries], upto)
 
     def _correct_leaves(self, numbers: range, entries: list[Entry]) -> None:
         """`entries` has all rows of these leaves."""
         summaries, tree = self._summaries, self._summaries.tree
         wrong: dict[tuple[bytes, int], int] = {}  # by bucket and leaf: the difference between the rows and the tree
-        for slot, rkey, digest, *_ in entries:
-            name = rkey[:BUCKET_BYTES], leaf_of(slot, key_of(rkey))
-            wrong[name] = wrong.get(name, 0) ^ term(rkey, digest)
+        for slot, row_key, digest, *_ in entries:
+            name = row_key[:BUCKET_BYTES], leaf_of(slot, key_of(row_key))
+            wrong[name] = wrong.get(name, 0) ^ term(row_key, digest)
         for slot in range(numbers.start >> LEAF_BITS, -(-numbers.stop >> LEAF_BITS)):
             for prefix, bucket in tree.buckets.items():
                 for leaf, hashed in bucket.leaves_of(slot).items() if slot in bucket.entries else ():
@@ -224,22 +224,22 @@ class Listings:
                 summaries.mended += 1
 
 
-def _entry(slot: int, rkey: bytes, record: bytes, counted: bool) -> Entry:
+def _entry(slot: int, row_key: bytes, record: bytes, counted: bool) -> Entry:
     if not counted:
-        return Entry(slot, rkey, record[:CHECKSUM_BYTES])
+        return Entry(slot, row_key, record[:CHECKSUM_BYTES])
     life = lifetime(record)
-    return Entry(slot, rkey, record[:CHECKSUM_BYTES], counts.pack(rkey, record, life), life.look_ms)
+    return Entry(slot, row_key, record[:CHECKSUM_BYTES], counts.pack(row_key, record, life), life.look_ms)
 
 
 def _read(engine: Engine, rows: Sequence[tuple[int, bytes]], counted: bool) -> list[Entry]:
     """The entries of records on the disk. A damaged one counts as a key, as most are."""
     entries = []
-    for (slot, rkey), record in zip(rows, read_each(engine, [storage_key(*row) for row in rows]), strict=True):
+    for (slot, row_key), record in zip(rows, read_each(engine, [storage_key(*row) for row in rows]), strict=True):
         entry = Entry(
-            slot, rkey, UNREADABLE if record is None else record[:CHECKSUM_BYTES], counts.PLAIN_KEY, NEVER, True
+            slot, row_key, UNREADABLE if record is None else record[:CHECKSUM_BYTES], counts.PLAIN_KEY, NEVER, True
         )
         if record is not None and (not counted or is_intact(record)):
             with suppress(*UNDECODABLE):
-                entry = _entry(slot, rkey, record, counted)
+                entry = _entry(slot, row_key, record, counted)
         entries.append(entry)
     return entries

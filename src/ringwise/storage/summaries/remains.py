@@ -26,13 +26,13 @@ GONE_SHARE = 0.5  # of the memory, at most
 ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
-def remains_of(slot: int, rkey: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
+def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
     """None if the record is not dead by then, or is that of a linearizable key or a large collection. HOT"""
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
         return None
     if is_linearizable(record):
         return None
-    counted = counts.pack(rkey, record, life)
+    counted = counts.pack(row_key, record, life)
     if len(record) > WHOLE_BYTES_MAX and record[FORM_AT] == GENERAL:
         state = unpack_general(memoryview(record)[COUNT_AT:])
         short = [each if each.content_type[:1] == "\0" else structs.replace(each, value=b"") for each in state.siblings]
@@ -61,23 +61,23 @@ class KnownRemains:
     def add(self, rows: Iterable[tuple[bytes, Remains]]) -> None:
         """HOT"""
         by_row = self.by_row
-        for rkey, remains in rows:
-            if rkey not in by_row:
-                by_row[rkey] = remains
-                self._remains_bytes += _size(rkey, remains)
+        for row_key, remains in rows:
+            if row_key not in by_row:
+                by_row[row_key] = remains
+                self._remains_bytes += _size(row_key, remains)
         self._make_room()
 
-    def add_gone(self, rkeys: Iterable[bytes]) -> None:
-        new = set(rkeys) - self.gone
+    def add_gone(self, row_keys: Iterable[bytes]) -> None:
+        new = set(row_keys) - self.gone
         size = self._gone_bytes + _gone_size(new)
         if size <= GONE_SHARE * self.bytes_max and len(self.gone) < ENTRIES_MAX:
             self.gone |= new
             self._gone_bytes = size
             self._make_room()
 
-    def take_gone(self, rkeys: Iterable[bytes]) -> set[bytes]:
+    def take_gone(self, row_keys: Iterable[bytes]) -> set[bytes]:
         """Forgets and returns those of these rows that are gone."""
-        taken = self.gone.intersection(rkeys)
+        taken = self.gone.intersection(row_keys)
         self.gone -= taken
         self._gone_bytes -= _gone_size(taken)
         return taken
@@ -87,7 +87,7 @@ class KnownRemains:
         for unwritten in self.reading:
             unwritten.difference_update(written)
         self.take_gone(written)
-        taken = {rkey: self.by_row.pop(rkey) for rkey in filter(self.by_row.__contains__, written)}
+        taken = {row_key: self.by_row.pop(row_key) for row_key in filter(self.by_row.__contains__, written)}
         self._remains_bytes -= sum(map(_size, taken, taken.values()))
         return taken
 
@@ -96,9 +96,9 @@ class KnownRemains:
             self._remains_bytes -= _size(*self.by_row.popitem(last=False))
 
 
-def _size(rkey: bytes, remains: Remains) -> int:
-    return ENTRY_BYTES + len(rkey) + len(remains.record)
+def _size(row_key: bytes, remains: Remains) -> int:
+    return ENTRY_BYTES + len(row_key) + len(remains.record)
 
 
-def _gone_size(rkeys: Collection[bytes]) -> int:
-    return GONE_BYTES * len(rkeys) + sum(map(len, rkeys))
+def _gone_size(row_keys: Collection[bytes]) -> int:
+    return GONE_BYTES * len(row_keys) + sum(map(len, row_keys))

@@ -134,14 +134,14 @@ class Scrub:
         is_unknown, found = summaries.unknown[first], {first: summaries.scrubbed}
         overdue_ms = 0 if summaries.deaths.is_parking else self._wall_ms
         for entry in entries:
-            prefix, of_slot = entry.rkey[:BUCKET_BYTES], found.setdefault(entry.slot, {})
-            row = SlotSummary.of(entry.rkey, term(entry.rkey, entry.digest), entry.counts)
+            prefix, of_slot = entry.row_key[:BUCKET_BYTES], found.setdefault(entry.slot, {})
+            row = SlotSummary.of(entry.row_key, term(entry.row_key, entry.digest), entry.counts)
             of_slot[prefix] = of_slot[prefix].plus(row) if prefix in of_slot else row
             if summaries.unknown[entry.slot] or counts.unpack(entry.counts).size_bytes > heads.INLINE_BYTES_MAX:
                 self.pages_due.add((entry.slot, prefix))
             if entry.due_ms < (NEVER if summaries.unknown[entry.slot] else overdue_ms):  # it may have lost its entry
-                summaries.deaths.add(entry.rkey, entry.due_ms)
-        self.damaged += [(entry.slot, entry.rkey) for entry in entries if entry.is_damaged]
+                summaries.deaths.add(entry.row_key, entry.due_ms)
+        self.damaged += [(entry.slot, entry.row_key) for entry in entries if entry.is_damaged]
         self._damaged_slots.update(entry.slot for entry in entries if entry.is_damaged)
         self._replace(range(first, last), found)
         summaries.scrubbed, summaries.scrubbed_upto = found.get(last, {}), upto

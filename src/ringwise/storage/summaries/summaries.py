@@ -91,11 +91,11 @@ class Summaries:
         # The journal, to which the store appends. Records stay until `keep_up` and not longer, because the next writes are
         # faster in memory that was just freed.
         self.written_slots: list[int] = []
-        self.written_rkeys: list[bytes] = []
+        self.written_row_keys: list[bytes] = []
         self.written_before: list[bytes] = []
         self.written_records: list[bytes] = []
         self._journal: tuple[list[Any], ...] = (
-            self.written_slots, self.written_rkeys, self.written_before, self.written_records
+            self.written_slots, self.written_row_keys, self.written_before, self.written_records
         )  # fmt: skip
         # Slot, and the checksum that the tree has. The store leaves the writes of these rows out of the journal.
         self.aside: dict[bytes, tuple[int, bytes]] = {}
@@ -185,8 +185,8 @@ class Summaries:
         totals = {each: counts.unpack(self.buckets[each].total if each in self.buckets else 0) for each in prefixes}
         keys = {prefix: each.keys for prefix, each in totals.items()}
         sizes = {prefix: each.size_bytes for prefix, each in totals.items()}
-        for rkey, (_, counted, _, size) in self._unsettled.items():
-            if (prefix := rkey[_PREFIX]) in keys and not counts.keys_in(counted):
+        for row_key, (_, counted, _, size) in self._unsettled.items():
+            if (prefix := row_key[_PREFIX]) in keys and not counts.keys_in(counted):
                 keys[prefix] += 1
                 sizes[prefix] += size
         none = None if 0 in self.tree.ready else 0
@@ -248,7 +248,7 @@ class Summaries:
         return len(self._unsettled) > (8 if self._is_idle(self._clock_ms()) else 32) * SETTLE_RUN
 
     def _is_idle(self, now_ms: float) -> bool:
-        return not self.written_rkeys and now_ms - self._written_ms > IDLE_MS
+        return not self.written_row_keys and now_ms - self._written_ms > IDLE_MS
 
     def keep_up(self) -> bool:
         """Folds the changes since the last call, and settles rows at the limited rate. False if next to no time has passed."""
@@ -256,7 +256,7 @@ class Summaries:
         passed_s = (now_ms - self._settled_ms) / 1000
         allowed = int(passed_s * SETTLED_PER_S)
         is_idle = self._is_idle(now_ms)
-        if allowed and (is_idle or passed_s >= GATHER_S or len(self.written_rkeys) >= SETTLE_RUN):
+        if allowed and (is_idle or passed_s >= GATHER_S or len(self.written_row_keys) >= SETTLE_RUN):
             self._settled_ms, due = now_ms, ceil(len(self._unsettled) * passed_s / WAIT_S)
             self.settle(SETTLE_RUN if is_idle else min(allowed, due, SETTLE_RUN))
         return allowed > 0
@@ -266,29 +266,33 @@ class Summaries:
         self._take_up(list(self.aside))
         return self._fold(limit)
 
-    def _fold_before_settling(self, rkeys: Iterable[bytes]) -> None:
-        if self.written_rkeys:
+    def _fold_before_settling(self, row_keys: Iterable[bytes]) -> None:
+        if self.written_row_keys:
             self._written_ms = self._clock_ms()
             self._put_aside()
-        self._take_up(rkeys)
-        if self.written_rkeys:
+        self._take_up(row_keys)
+        if self.written_row_keys:
             self._fold(maxsize)
 
     def _put_aside(self) -> None:
         """Takes the changes of unsettled rows out of the journal. HOT"""
         aside, rows = self.aside, self._unsettled
-        if not rows or len(aside) >= ASIDE_MAX or not any(is_again := list(map(rows.__contains__, self.written_rkeys))):
+        if (
+            not rows
+            or len(aside) >= ASIDE_MAX
+            or not any(is_again := list(map(rows.__contains__, self.written_row_keys)))
+        ):
             return
-        for slot, rkey, before, _ in compress(zip(*self._journal, strict=True), is_again):
-            aside.setdefault(rkey, (slot, before[CHECKSUM]))
+        for slot, row_key, before, _ in compress(zip(*self._journal, strict=True), is_again):
+            aside.setdefault(row_key, (slot, before[CHECKSUM]))
         for column in self._journal:
             column[:] = compress(column, map(not_, is_again))
 
-    def _take_up(self, rkeys: Iterable[bytes]) -> None:
+    def _take_up(self, row_keys: Iterable[bytes]) -> None:
         """Puts what is aside of these rows back, as one change for each. A void row may be gone."""
-        for rkey in filter(self.aside.__contains__, rkeys) if self.aside else ():
-            slot, before = self.aside.pop(rkey)
-            change = slot, rkey, before, self._layers()[0][slot].get(rkey, b"")[CHECKSUM]
+        for row_key in filter(self.aside.__contains__, row_keys) if self.aside else ():
+            slot, before = self.aside.pop(row_key)
+            change = slot, row_key, before, self._layers()[0][slot].get(row_key, b"")[CHECKSUM]
             for column, value in zip(self._journal, change, strict=True):
                 column.append(value)
 
@@ -298,10 +302,12 @@ class Summaries:
         unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
         known, gone = self.remains, []
-        struck = known.strike_out(self.written_rkeys[:limit]) if known.by_row or known.gone or known.reading else None
-        for _, slot, rkey, before, record in zip(range(limit), *columns, strict=False):
-            if rkey[_PREFIX] != prefix:
-                prefix = rkey[:BUCKET_BYTES]
+        struck = (
+            known.strike_out(self.written_row_keys[:limit]) if known.by_row or known.gone or known.reading else None
+        )
+        for _, slot, row_key, before, record in zip(range(limit), *columns, strict=False):
+            if row_key[_PREFIX] != prefix:
+                prefix = row_key[:BUCKET_BYTES]
                 bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
             if bucket is None:
                 continue
@@ -309,10 +315,13 @@ class Summaries:
                 entry = bucket.open(slot)
             leaf = terms = change = 0
             if is_hashed:
-                terms = hashed(rkey + record[CHECKSUM]) if record else 0
+                terms = hashed(row_key + record[CHECKSUM]) if record else 0
                 if before:
-                    terms ^= hashed(rkey + before[CHECKSUM])
-                leaf = hashed(rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])]) >> HASH_SHIFT
+                    terms ^= hashed(row_key + before[CHECKSUM])
+                leaf = (
+                    hashed(row_key[KEY_AT : KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1])])
+                    >> HASH_SHIFT
+                )
                 if leaf not in (numbers := bucket.leaf_numbers[entry]):
                     numbers = bucket.add_leaf(entry, leaf)
                 if (hashes := bucket.leaf_hashes[entry]) is not None:
@@ -320,42 +329,44 @@ class Summaries:
                 bucket.root_hashes[entry] ^= terms
                 if is_live:
                     all_roots[slot] ^= terms
-            if rkey in unsettled:
+            if row_key in unsettled:
                 pass
             elif not record or record[FORM_AT] != PLAIN or (before and before[FORM_AT] != PLAIN):
                 if not before:
-                    unsettled[rkey] = slot, 0, NEVER, len(record)
-                elif struck and not record and (remains := struck.get(rkey)) and remains.record is before:
+                    unsettled[row_key] = slot, 0, NEVER, len(record)
+                elif struck and not record and (remains := struck.get(row_key)) and remains.record is before:
                     change = -remains.counted
                     bucket.count(entry, change)
                     self.shrunk_bytes += remains.counted >> SIZE_AT
-                    gone.append(rkey)
+                    gone.append(row_key)
                     if self.expired.count:
-                        self.expired.mark(slot, rkey, None)
+                        self.expired.mark(slot, row_key, None)
                 else:
                     life = lifetime(before) if type(before) is bytes else self._lifetime_or_guess(slot, before)
-                    unsettled[rkey] = (
+                    unsettled[row_key] = (
                         slot,
-                        counts.pack(rkey, before, life),
+                        counts.pack(row_key, before, life),
                         life.due_ms,
                         max(size_of(before), len(record)),
                     )
                     if type(before) is not bytes and has_pages(before):
-                        self.paged[rkey] = slot
+                        self.paged[row_key] = slot
             elif len(record) != len(before):
-                change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY + (len(rkey) << SIZE_AT))
+                change = (len(record) - len(before) << SIZE_AT) + (
+                    0 if before else PLAIN_KEY + (len(row_key) << SIZE_AT)
+                )
                 bucket.count(entry, change)
                 if len(before) > 2 * len(record):
                     self.shrunk_bytes += len(before) - len(record)
             if slot == scrubbed_slot:
-                self._add_scrubbed(slot, rkey, SlotSummary(terms << 64 * leaf, terms, change))
+                self._add_scrubbed(slot, row_key, SlotSummary(terms << 64 * leaf, terms, change))
         if gone:
-            known.add_gone(rkey for rkey in gone if rkey not in unsettled)
+            known.add_gone(row_key for row_key in gone if row_key not in unsettled)
         if self.folded is not None:
-            self.folded.update(self.written_rkeys[:limit])
+            self.folded.update(self.written_row_keys[:limit])
         for column in columns:
             del column[:limit]
-        return not self.written_rkeys
+        return not self.written_row_keys
 
     def settle(self, limit: int) -> bool:
         """Folds the journal, and settles up to `limit` rows. Returns whether the counts and the index now have all changes."""
@@ -367,35 +378,35 @@ class Summaries:
                 break
         return not self._unsettled
 
-    def settle_rows(self, rkeys: Collection[bytes]) -> None:
+    def settle_rows(self, row_keys: Collection[bytes]) -> None:
         """The same for these rows."""
-        self._fold_before_settling(rkeys)
-        for rkey in rkeys if self._unsettled else ():
-            if (before := self._unsettled.pop(rkey, None)) is not None:
-                self._settle(rkey, before)
+        self._fold_before_settling(row_keys)
+        for row_key in row_keys if self._unsettled else ():
+            if (before := self._unsettled.pop(row_key, None)) is not None:
+                self._settle(row_key, before)
 
-    def _settle(self, rkey: bytes, before: tuple[int, int, int, int]) -> int:
+    def _settle(self, row_key: bytes, before: tuple[int, int, int, int]) -> int:
         """Returns the length of the record."""
         slot, counted, due_ms, size = before
-        record = self._layers()[0][slot].get(rkey, b"")  # A void row may be gone. One that is held is flushed (S13).
+        record = self._layers()[0][slot].get(row_key, b"")  # A void row may be gone. One that is held is flushed (S13).
         if type(record) is not bytes and has_pages(record):
-            self.paged[rkey] = slot
-        if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
+            self.paged[row_key] = slot
+        if (bucket := self.bucket_of(row_key[:BUCKET_BYTES])) is None:
             return 0
         life = lifetime(record) if type(record) is bytes else self._lifetime_or_guess(slot, record)
-        change = counts.pack(rkey, record, life) - counted
-        if size > 2 * (left := max(0, (counted + change >> SIZE_AT) - len(rkey))) or rkey in self.paged:
+        change = counts.pack(row_key, record, life) - counted
+        if size > 2 * (left := max(0, (counted + change >> SIZE_AT) - len(row_key))) or row_key in self.paged:
             self.shrunk_bytes += max(0, size - left)
         if change:
             bucket.count(bucket.open(slot), change)
         if self.deaths.needs_entry(life, due_ms):
-            self.deaths.add(rkey, life.look_ms)
+            self.deaths.add(row_key, life.look_ms)
         if self.note_expiry is not None:
-            self.note_expiry(rkey, due_ms, life)
+            self.note_expiry(row_key, due_ms, life)
         if self.expired.count:
-            self.expired.mark(slot, rkey, None)
+            self.expired.mark(slot, row_key, None)
         if slot == self.scrubbed_upto >> POSITION_BITS:
-            self._add_scrubbed(slot, rkey, SlotSummary(0, 0, change))
+            self._add_scrubbed(slot, row_key, SlotSummary(0, 0, change))
         return len(record)
 
     def _lifetime_or_guess(self, slot: int, record: bytes) -> Lifetime:
@@ -404,7 +415,7 @@ class Summaries:
             self.doubt(slot)
         return life or FOR_EVER
 
-    def _add_scrubbed(self, slot: int, rkey: bytes, change: SlotSummary) -> None:
-        if position_of(slot, key_of(rkey)) < self.scrubbed_upto:
-            prefix = rkey[:BUCKET_BYTES]
+    def _add_scrubbed(self, slot: int, row_key: bytes, change: SlotSummary) -> None:
+        if position_of(slot, key_of(row_key)) < self.scrubbed_upto:
+            prefix = row_key[:BUCKET_BYTES]
             self.scrubbed[prefix] = self.scrubbed.get(prefix, SlotSummary()).plus(change)

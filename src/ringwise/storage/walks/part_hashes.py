@@ -37,10 +37,10 @@ class PartHashes(RecordPage):
         """Hashes those of the records `in_memory` that lie in the range. They hide the same rows of the engine."""
         hashes, hashed, part_bits = self._hashes, xxh3_64_intdigest, self._part_bits
         start, count = self._start % (1 << POSITION_BITS), len(hashes)
-        for rkey, record in self.in_memory.items():  # hot path: `position_of` and `term` are written out
-            part = (hashed(rkey[_KEY]) >> 64 - POSITION_BITS) - start >> part_bits
-            if 0 <= part < count and record and rkey[_PREFIX] in live:
-                hashes[part] ^= hashed(rkey + record[CHECKSUM])
+        for row_key, record in self.in_memory.items():  # hot path: `position_of` and `term` are written out
+            part = (hashed(row_key[_KEY]) >> 64 - POSITION_BITS) - start >> part_bits
+            if 0 <= part < count and record and row_key[_PREFIX] in live:
+                hashes[part] ^= hashed(row_key + record[CHECKSUM])
 
     def add_stored(self, stored: list[bytes], records: list[bytes]) -> None:
         """Hashes raw rows of the engine, which are in the order of their storage keys."""
@@ -51,7 +51,7 @@ class PartHashes(RecordPage):
             last = bisect_left(stored, (int.from_bytes(group) + 1).to_bytes(len(group)), first + 1)
             keys = stored[first:last]
             terms = [
-                0 if (rkey := prefix + key[_REST]) in newer else hashed(rkey + record[CHECKSUM])
+                0 if (row_key := prefix + key[_REST]) in newer else hashed(row_key + record[CHECKSUM])
                 for key, record in zip(keys, records[first:last], strict=True)
             ]
             self._add_terms(prefix, keys, terms)

@@ -29,10 +29,10 @@ class RecordPage:
         self.in_memory: dict[bytes, bytes] = {}  # when the walk began; b"" hides a row of the engine
         self.on_disk: dict[bytes, bytes] = {}
 
-    def add(self, rkeys: Iterable[bytes], records: list[bytes]) -> None:
+    def add(self, row_keys: Iterable[bytes], records: list[bytes]) -> None:
         """Takes records of the engine."""
         are_small = are_plain(records) and max(map(len, records), default=0) <= self.bytes_max
-        self.on_disk.update(zip(rkeys, records if are_small else map(self._to_send, records), strict=True))
+        self.on_disk.update(zip(row_keys, records if are_small else map(self._to_send, records), strict=True))
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
         """`then` gets (row key, record) of the first rows, which take about `bytes_max`."""
@@ -40,14 +40,14 @@ class RecordPage:
             then(None, upto)
             return
         records = self.on_disk
-        records.update((rkey, record and self._to_send(record)) for rkey, record in self.in_memory.items())
-        rkeys = list(map(itemgetter(1), rows))
-        found = list(map(records.__getitem__, rkeys))
+        records.update((row_key, record and self._to_send(record)) for row_key, record in self.in_memory.items())
+        row_keys = list(map(itemgetter(1), rows))
+        found = list(map(records.__getitem__, row_keys))
         count = bisect_left(list(accumulate(map(len, found))), self.bytes_max) + 1
         if count < len(rows):
             upto = rows[count - 1][0] + 1
-            del rkeys[bisect_left(rows, (upto, b"")) :]
-        then(list(compress(zip(rkeys, found, strict=False), found)), upto)
+            del row_keys[bisect_left(rows, (upto, b"")) :]
+        then(list(compress(zip(row_keys, found, strict=False), found)), upto)
 
     def _to_send(self, record: bytes) -> bytes:
         """Of a large collection (V4), and of a record that is larger than a page, only the checksum."""

@@ -48,9 +48,11 @@ class JudgedPage(RecordPage):
         self._flushes, self._flushes_before = flushes, flushes()
         self._search_again = search_again
 
-    def add(self, rkeys: Iterable[bytes], records: list[bytes]) -> None:
-        for rkey, record in zip(rkeys, records, strict=True):
-            self.on_disk[rkey] = self._select(record if record and is_intact(record) and not is_head(record) else None)
+    def add(self, row_keys: Iterable[bytes], records: list[bytes]) -> None:
+        for row_key, record in zip(row_keys, records, strict=True):
+            self.on_disk[row_key] = self._select(
+                record if record and is_intact(record) and not is_head(record) else None
+            )
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
         # After a flush, memory no longer shows which rows of the engine were removed.
@@ -59,7 +61,7 @@ class JudgedPage(RecordPage):
             return
         parts = self.on_disk
         parts.update(zip(self.in_memory, map(self._select, self.in_memory.values()), strict=True))
-        then([(rkey, part) for _, rkey in rows if (part := parts[rkey])], upto)
+        then([(row_key, part) for _, row_key in rows if (part := parts[row_key])], upto)
 
 
 def search(
@@ -78,12 +80,12 @@ def search(
         return
     selected: list[tuple[bytes, bytes]] = []
     cold: list[tuple[int, bytes]] = []
-    slots, rkeys = [position >> POSITION_BITS for position, _ in names], [rkey for _, rkey in names]
-    for slot, rkey, record in zip(slots, rkeys, find(slots, rkeys), strict=True):
+    slots, row_keys = [position >> POSITION_BITS for position, _ in names], [row_key for _, row_key in names]
+    for slot, row_key, record in zip(slots, row_keys, find(slots, row_keys), strict=True):
         if record is None:
-            cold.append((slot, rkey))
+            cold.append((slot, row_key))
         elif part := select(record):
-            selected.append((rkey, part))
+            selected.append((row_key, part))
 
     def done(on_disk: list[tuple[bytes, bytes]] | BaseException) -> None:
         if isinstance(on_disk, BaseException):
@@ -99,11 +101,11 @@ def search(
 def _read_selected(
     engine: Engine, rows: Sequence[tuple[int, bytes]], select: Select, bytes_max: float
 ) -> list[tuple[bytes, bytes]]:
-    records = read_each(engine, [storage_key(slot, rkey) for slot, rkey in rows], READ_KEYS)
+    records = read_each(engine, [storage_key(slot, row_key) for slot, row_key in rows], READ_KEYS)
     selected, size = [], 0
-    for _, rkey in rows:
+    for _, row_key in rows:
         record = next(records) if size < bytes_max else None
         size += len(record or b"")
         if part := select(record if record is not None and is_intact(record) else None):
-            selected.append((rkey, part))
+            selected.append((row_key, part))
     return selected

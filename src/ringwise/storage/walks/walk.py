@@ -158,9 +158,9 @@ class Walks:
         limit = min(walk.limit, RECORDS_IN_MEMORY) if self.on_disk else walk.limit
         rows, upto = self._in_memory(walk._replace(limit=limit))
         for layer in reversed(self._layers()):
-            for position, rkey in rows:
-                if (record := layer[position >> POSITION_BITS].get(rkey)) is not None:
-                    page.in_memory[rkey] = record
+            for position, row_key in rows:
+                if (record := layer[position >> POSITION_BITS].get(row_key)) is not None:
+                    page.in_memory[row_key] = record
         return rows, upto
 
     def _unsorted_records(self, walk: _Walk) -> tuple[Table, int]:
@@ -170,8 +170,8 @@ class Walks:
         for layer in self._layers():
             table = layer[walk.start >> POSITION_BITS]
             if len(table) > LARGE:
-                rkeys, upto = self._indexes[id(table)].unsorted(walk.start, upto, walk.limit)
-                table = dict(zip(rkeys, map(table.__getitem__, rkeys), strict=True))
+                row_keys, upto = self._indexes[id(table)].unsorted(walk.start, upto, walk.limit)
+                table = dict(zip(row_keys, map(table.__getitem__, row_keys), strict=True))
             records = table | records
         return records, upto
 
@@ -191,9 +191,9 @@ class Walks:
                 break
             if frozen:
                 records = frozen | newest
-            rkeys: Iterable[bytes] = records if walk.removed else compress(records, records.values())
-            if matches is None or (rkeys := [rkey for rkey in rkeys if matches(rkey[KEY_AT:])]):
-                rows += _select(rkeys, walk, slot)
+            row_keys: Iterable[bytes] = records if walk.removed else compress(records, records.values())
+            if matches is None or (row_keys := [row_key for row_key in row_keys if matches(row_key[KEY_AT:])]):
+                rows += _select(row_keys, walk, slot)
             count += len(records)
             size += sum(map(len, records))
             if len(rows) >= walk.limit or count >= PAGE_ROWS_MAX or size >= 2 * PAGE_KEYS_BYTES:
@@ -222,10 +222,10 @@ class Walks:
             return [row for row in rows if newest[row[0] >> POSITION_BITS].get(row[1]) != b""]
         present: Rows = []
         for row in rows:
-            slot, rkey = row[0] >> POSITION_BITS, row[1]
-            record = newest[slot].get(rkey)
+            slot, row_key = row[0] >> POSITION_BITS, row[1]
+            record = newest[slot].get(row_key)
             if record is None:
-                record = frozen[0][slot].get(rkey)
+                record = frozen[0][slot].get(row_key)
             if record != b"":
                 present.append(row)
         return present
@@ -316,14 +316,14 @@ class _Index:
 
     def take_missing(self) -> list[bytes]:
         """The row keys to `add`."""
-        rkeys = list(islice(reversed(self._table), self.missing))
+        row_keys = list(islice(reversed(self._table), self.missing))
         self._count = len(self._table)
-        return rkeys
+        return row_keys
 
-    def add(self, rkeys: list[bytes]) -> None:
+    def add(self, row_keys: list[bytes]) -> None:
         groups = self._groups
-        for rkey in rkeys:
-            groups[position_of(0, key_of(rkey)) >> _GROUP_SHIFT].append(rkey)
+        for row_key in row_keys:
+            groups[position_of(0, key_of(row_key)) >> _GROUP_SHIFT].append(row_key)
 
     def rows(self, walk: _Walk, slot: int, end: int) -> tuple[Rows, int]:
         rows: Rows = []
@@ -335,14 +335,14 @@ class _Index:
 
     def unsorted(self, start: int, end: int, limit: int) -> tuple[list[bytes], int]:
         """Returns about `limit` row keys in whole groups, and the position up to which they have all rows of the range."""
-        rkeys: list[bytes] = []
+        row_keys: list[bytes] = []
         size = 0
         for number, group in enumerate(self._groups_in(start, end), start >> _GROUP_SHIFT):
-            if len(rkeys) >= limit or size >= 2 * PAGE_KEYS_BYTES:
-                return rkeys, number << _GROUP_SHIFT
-            rkeys += group
+            if len(row_keys) >= limit or size >= 2 * PAGE_KEYS_BYTES:
+                return row_keys, number << _GROUP_SHIFT
+            row_keys += group
             size += sum(map(len, group))
-        return rkeys, end
+        return row_keys, end
 
     def _groups_in(self, start: int, end: int) -> list[list[bytes]]:
         """Returns the groups that overlap a range within the slot."""
@@ -350,13 +350,13 @@ class _Index:
         return self._groups[first : last + 1]
 
 
-def _select(rkeys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
+def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
     """The rows of a slot that the walk lists."""
     live, start, end = walk.live, walk.start, walk.end
     rows = [
-        (position, rkey)
-        for rkey in rkeys
-        if rkey[:BUCKET_BYTES] in live and start <= (position := position_of(slot, key_of(rkey))) < end
+        (position, row_key)
+        for row_key in row_keys
+        if row_key[:BUCKET_BYTES] in live and start <= (position := position_of(slot, key_of(row_key))) < end
     ]
     rows.sort()
     return rows

@@ -21,7 +21,9 @@ def many(count, value=" 1"):
 
 
 def sizes(cluster):
-    return [size_of(each) for store in cluster.stores for rkey, each in store.records.items() if rkey.endswith(b"h")]
+    return [
+        size_of(each) for store in cluster.stores for row_key, each in store.records.items() if row_key.endswith(b"h")
+    ]
 
 
 @pytest.fixture

@@ -63,11 +63,11 @@ def test_explain_compares_large_copies_that_remember_no_revisions(writers, expec
     cluster.ask("RPUSH {k}a last")
     cluster.run()
     for at, node in enumerate(cluster.nodes[:2]):
-        rkey = node.bucket.row_key(b"{k}a")
-        draft = Draft(node.store.records[rkey], 1, 1, DotSource(b"other%d" % at, b"run1"), node.clock, node.bucket)
+        row_key = node.bucket.row_key(b"{k}a")
+        draft = Draft(node.store.records[row_key], 1, 1, DotSource(b"other%d" % at, b"run1"), node.clock, node.bucket)
         if at < len(writers):
             lists.list_push(draft, 1 << 30, False, True, b"more")
-        node.store.records[rkey] = indexed_if_large(encoded(draft.record))
+        node.store.records[row_key] = indexed_if_large(encoded(draft.record))
     collisions, reply = alarms["dot_collision"], cluster.ask("RW.EXPLAIN {k}a")
     compared = [owner[owner.index("compared") + 1] for owner in reply[reply.index("owners") + 1]]
     assert sorted(compared) == expected.split() and alarms["dot_collision"] == collisions

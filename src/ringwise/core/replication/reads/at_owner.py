@@ -99,7 +99,7 @@ class ReadsAtOwner(NodeProtocol):
 
     def take_over(self, batch: ReadBatch, position: int) -> bool:
         """Takes the readers that need not wait for the collection out of a batch. Returns whether none is left."""
-        level, bucket, rkey = batch.level, batch.bucket, batch.rkeys[position]
+        level, bucket, row_key = batch.level, batch.bucket, batch.row_keys[position]
         if level is None or bucket is None:
             return False
         if not self._peers.up(batch.sets[position].serving):
@@ -114,7 +114,7 @@ class ReadsAtOwner(NodeProtocol):
         for sink, index in leaving:
             if sink.need() == OUTLINE:
                 sink.reads_at_length(index)
-                self.ask(key_of(rkey), (), level, sink, index, bucket)
+                self.ask(key_of(row_key), (), level, sink, index, bucket)
             else:
                 sink.failed(index, NotHere())
         return not readers

@@ -48,7 +48,7 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     level: Level | None = None  # None: the read of a lost record (S4)
     bucket: Bucket | None = None
     slots: list[int] = field(default_factory=list)
-    rkeys: list[bytes] = field(default_factory=list)
+    row_keys: list[bytes] = field(default_factory=list)
     records: list[bytes] = field(default_factory=list)
     sinks: list[Sink] = field(default_factory=list)
     indexes: list[int] = field(default_factory=list)
@@ -79,13 +79,13 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
         return self.without_copy.get(position, ()) if self.without_copy else ()
 
     def join(
-        self, rkey: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
+        self, row_key: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
     ) -> bool:
         """Adds a reader to an earlier read of the same key (B5); False if there is none, or the record has changed since."""
-        for position in range(self._indexed_rows, len(self.rkeys)):
-            self._positions[self.rkeys[position]] = position
-        self._indexed_rows = len(self.rkeys)
-        position = self._positions.get(rkey, -1)
+        for position in range(self._indexed_rows, len(self.row_keys)):
+            self._positions[self.row_keys[position]] = position
+        self._indexed_rows = len(self.row_keys)
+        position = self._positions.get(row_key, -1)
         if position < 0 or self.records[position] is not local_record or (position in self.raw) != raw:
             return False
         if not self.owned and (about is None) == (position in self.about):

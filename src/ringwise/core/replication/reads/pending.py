@@ -90,7 +90,7 @@ class PendingReads:
         """An owner has told that the key is pending."""
         if position in batch.raw or not batch.tally.is_open(position):
             return
-        first, key, names = batch.sinks[position], key_of(batch.rkeys[position]), batch.names(position)
+        first, key, names = batch.sinks[position], key_of(batch.row_keys[position]), batch.names(position)
         readers = first.sinks if type(first) is FanOut else [(first, batch.indexes[position])]
         about = None if names is None else lambda: names
         readers[:] = [each for each in readers if not self.delays(batch, key, *each, about)]

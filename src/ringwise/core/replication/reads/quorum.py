@@ -243,10 +243,10 @@ class ReadQuorum(NodeProtocol):
     def _frame(self, request: ReadRequest) -> bytes:
         """HOT"""
         batch = request.batch
-        columns: tuple[Any, Any, Any] = batch.slots, batch.rkeys, batch.digests
+        columns: tuple[Any, Any, Any] = batch.slots, batch.row_keys, batch.digests
         if len(request.positions) < len(batch.slots):
             pick = picker(request.positions)
-            columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
+            columns = pick(batch.slots), pick(batch.row_keys), pick(batch.digests)
         if not request.is_fallback:
             return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
         absent = self._absent_owners(request)
@@ -378,7 +378,7 @@ class ReadQuorum(NodeProtocol):
         if not batch.tally.is_open(position):
             return False
         goes_away = not batch.owned or (
-            self._catch_up.is_copying(batch.rkeys[position])
+            self._catch_up.is_copying(batch.row_keys[position])
             and _changes_in(reply) > _changes_in(batch.records[position])
         )
         if not (goes_away and self._at_owner.take_over(batch, position)):
@@ -401,14 +401,14 @@ class ReadQuorum(NodeProtocol):
     ) -> None:
         """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
         then, batch = partial(self._fetched, request, link, position, reply, tries - 1), request.batch
-        slot, rkey = batch.slots[position], batch.rkeys[position]
+        slot, row_key = batch.slots[position], batch.row_keys[position]
         if batch.owned and position not in batch.raw and collection_sync.lacks_only_drops(known, reply):
             then(known)
         elif batch.owned:  # if this takes many pages, an excerpt has to do
-            self._catch_up.bring(link.peer, slot, rkey, then, peer_waits=is_excerpt(reply))
+            self._catch_up.bring(link.peer, slot, row_key, then, peer_waits=is_excerpt(reply))
         else:
             known = known if collection_sync.continues(reply, known) else b""
-            self._catch_up.fetch(link.peer, slot, rkey, known, then)
+            self._catch_up.fetch(link.peer, slot, row_key, known, then)
 
     def _fetched(
         self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
@@ -450,7 +450,7 @@ class ReadQuorum(NodeProtocol):
             self.sent.pop(batch.id, None)
         sinks, indexes, records, differing = batch.sinks, batch.indexes, batch.records, batch.differing
         for i in batch.by_fallback.intersection(reached) if batch.by_fallback else ():
-            self._fallbacks.counted(batch.rkeys[i], reading=True)
+            self._fallbacks.counted(batch.row_keys[i], reading=True)
             sinks[i].fallback_counted(indexes[i])
             if i in batch.raw and batch.lacking_copy(i):  # an update asks
                 sinks[i].owners_differ(indexes[i])
@@ -481,8 +481,8 @@ class ReadQuorum(NodeProtocol):
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
             return batch.started_ms + min(self._timeout_ms, slow_ms + hedge_ms * batch.hedges)
-        if batch.level is None and self._catch_up.is_copying(batch.rkeys[0]):
-            self._loader.refuse_waiting(batch.rkeys[0])  # S4: a lost collection takes as long as it is large
+        if batch.level is None and self._catch_up.is_copying(batch.row_keys[0]):
+            self._loader.refuse_waiting(batch.row_keys[0])  # S4: a lost collection takes as long as it is large
         else:
             if not long:
                 self.sent.pop(batch.id, None)

@@ -92,10 +92,10 @@ class ReadCoordinator(NodeProtocol):
         `raw`: the sink takes the record of a linearizable key as one owner has it (V10).
         """
         bucket = bucket or self._home
-        slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
         if self._locked.may_delay_sets and ordered:
             again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
-            if self._locked.delays_read(rkey, again):
+            if self._locked.delays_read(row_key, again):
                 return
         batch = self.open.get(bucket.code | self.groups[self._owner_set[slot]] | level.code)
         if batch is None:
@@ -122,13 +122,13 @@ class ReadCoordinator(NodeProtocol):
                 batch = self._with_coordinator(batch, slot, level, bucket)
         record: bytes | None
         if batch.owned or batch.is_fallback:
-            record = self._store.find(slot, rkey)
+            record = self._store.find(slot, row_key)
             if record is None:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
-                self._loader.load(slot, rkey, again, partial(sink.failed, index))
+                self._loader.load(slot, row_key, again, partial(sink.failed, index))
                 return
             is_marked = record and (record[FORM_AT] != PLAIN or record[COUNT_AT] > 1) and is_linearizable(record)
-            if (is_marked or rkey in self._writing) and not (raw or level.synced):
+            if (is_marked or row_key in self._writing) and not (raw or level.synced):
                 if not batch.owned:
                     sink.found_linearizable(index)
                 self._linearizable.read(key, sink, index, bucket, about, ordered=ordered)
@@ -136,7 +136,7 @@ class ReadCoordinator(NodeProtocol):
             if (
                 self._pending_groups
                 and not raw
-                and self._shared.pending_rows.has(rkey)
+                and self._shared.pending_rows.has(row_key)
                 and self.pending.delays(batch, key, sink, index, about)
             ):
                 return
@@ -145,20 +145,20 @@ class ReadCoordinator(NodeProtocol):
             elif batch.need == 1 and not batch.repair:
                 sink.found(index, record)
                 return
-        elif rkey in self.at_owner.known and about is None and batch.is_healthy and sink.need() == OWN_COPY:
+        elif row_key in self.at_owner.known and about is None and batch.is_healthy and sink.need() == OWN_COPY:
             sink.failed(index, NotHere())
             return
         else:
-            record = self._remote_collections.get(rkey, b"") if about is None and not batch.replicas.parts else b""
-        if rkey in self.open_keys and batch.join(rkey, record, about, sink, index, raw):
+            record = self._remote_collections.get(row_key, b"") if about is None and not batch.replicas.parts else b""
+        if row_key in self.open_keys and batch.join(row_key, record, about, sink, index, raw):
             return
-        self.open_keys.add(rkey)
+        self.open_keys.add(row_key)
         if about is not None and (type(record) is not bytes or not batch.owned):
             batch.about[len(batch.slots)] = [about]
         if raw:
             batch.raw.add(len(batch.slots))
         batch.slots.append(slot)
-        batch.rkeys.append(rkey)
+        batch.row_keys.append(row_key)
         batch.records.append(record)
         batch.sinks.append(sink)
         batch.indexes.append(index)
@@ -229,7 +229,7 @@ class ReadCoordinator(NodeProtocol):
             if len(up) < need and all(_meet_each_majority(up, each) for each in (replicas, local)):
                 replicas, need = structs.replace(replicas, serving=up), len(up)
             batch = ReadBatch(replicas, need, owned=False)
-            batch.slots, batch.rkeys, batch.records = [record.slot], [record.rkey], [b""]
+            batch.slots, batch.row_keys, batch.records = [record.slot], [record.row_key], [b""]
             batch.sinks, batch.indexes = [record], [0]
             self.quorum.send(batch)
 
@@ -250,11 +250,11 @@ class ReadCoordinator(NodeProtocol):
 
     def _read_again(self, batch: ReadBatch, position: int) -> None:
         assert batch.level is not None
-        key, sink, index = key_of(batch.rkeys[position]), batch.sinks[position], batch.indexes[position]
+        key, sink, index = key_of(batch.row_keys[position]), batch.sinks[position], batch.indexes[position]
         self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=position in batch.raw)
 
     def _is_concerned(self, batch: ReadBatch, change: TopologyChange) -> bool:
-        return change.moved or bool(batch.rkeys and batch.rkeys[0][:BUCKET_BYTES] in change.ended)
+        return change.moved or bool(batch.row_keys and batch.row_keys[0][:BUCKET_BYTES] in change.ended)
 
 
 def _meet_each_majority(nodes: PreferenceList, replicas: Replicas) -> bool:

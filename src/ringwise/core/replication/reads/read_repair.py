@@ -53,7 +53,7 @@ class MergedRecord(NamedTuple):
     """A merged record on its way to the owners: the arguments of `WriteCoordinator.repair`."""
 
     slot: int
-    rkey: bytes
+    row_key: bytes
     record: bytes
     need: int
     sink: Sink
@@ -127,8 +127,8 @@ class ReadRepair(NodeProtocol):
         self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
     ) -> None:
         """V4: an owner first joins into its own record those answers whose join may be long."""
-        slot, rkey = batch.slots[position], batch.rkeys[position]
-        long = [each for each in others if batch.owned and self._catch_up.is_long_join(rkey, own, each)]
+        slot, row_key = batch.slots[position], batch.row_keys[position]
+        long = [each for each in others if batch.owned and self._catch_up.is_long_join(row_key, own, each)]
         if not long:
             self._merge_in_worker(batch, position, partial(reduce, merge, others, own), others)
             return
@@ -141,7 +141,7 @@ class ReadRepair(NodeProtocol):
                 self._merge_later(batch, position, merge, state, others)
 
         self._merging += 1
-        self._catch_up.join(slot, rkey, long[0], joined)
+        self._catch_up.join(slot, row_key, long[0], joined)
 
     def _merge_in_worker(
         self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
@@ -161,7 +161,7 @@ class ReadRepair(NodeProtocol):
 
     def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
         """`record`: the merged one. `agree`: this node has no copy, and the owners have sent equal ones."""
-        slot, rkey = batch.slots[position], batch.rkeys[position]
+        slot, row_key = batch.slots[position], batch.row_keys[position]
         sink, index = batch.sinks[position], batch.indexes[position]
         if batch.level is None:
             record = conversion.without_failed_state(record, others, len(batch.replicas.owners))
@@ -172,7 +172,7 @@ class ReadRepair(NodeProtocol):
             sink.found_linearizable(index)
             if position not in batch.raw:
                 about = None if (some := batch.names(position)) is None else lambda: some
-                self._linearizable.read(key_of(rkey), sink, index, batch.bucket, about, ordered=False)
+                self._linearizable.read(key_of(row_key), sink, index, batch.bucket, about, ordered=False)
                 return
         if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
             have = len(others) - others.count(b"")
@@ -185,7 +185,7 @@ class ReadRepair(NodeProtocol):
                 sink.most_owners_lack(index)
         names = batch.names(position)
         if not (batch.owned or is_marked) and names is None:
-            self._keep(rkey, record)
+            self._keep(row_key, record)
         moves = batch.repair and batch.replicas.partner is not None and record
         if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
@@ -194,7 +194,7 @@ class ReadRepair(NodeProtocol):
             scope = batch.replicas.scope
             self._turn.asked |= turn_end.READ_REPAIRS
             self.merged.append(
-                MergedRecord(slot, rkey, record, batch.need, answer, index, names, scope, synced=is_synced)
+                MergedRecord(slot, row_key, record, batch.need, answer, index, names, scope, synced=is_synced)
             )
         else:
             if position in batch.raw:  # an update asks
@@ -202,7 +202,7 @@ class ReadRepair(NodeProtocol):
             self._show(batch, position, record)
             if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
                 self._turn.asked |= turn_end.READ_REPAIRS
-                self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
+                self.merged.append(MergedRecord(slot, row_key, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
         level, bucket, sink, index = batch.level, batch.bucket, batch.sinks[position], batch.indexes[position]
@@ -222,7 +222,7 @@ class ReadRepair(NodeProtocol):
             sink.failed(index, ReadNotAnswered(batch.need, 0) if error.code == UnknownOutcome.code else error)
 
         sink.reads_at_length(index)  # B1: or a forwarded step would wait for this read
-        self._linearizable.run(key_of(batch.rkeys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
+        self._linearizable.run(key_of(batch.row_keys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
 
     def _has_old_news(self, record: bytes, copies: list[bytes]) -> bool:
         """Whether it has an old value that one of the copies has not seen."""
@@ -243,28 +243,28 @@ class ReadRepair(NodeProtocol):
         if (
             batch.owned
             and batch.records[position]
-            and self._store.find(batch.slots[position], batch.rkeys[position]) == b""
+            and self._store.find(batch.slots[position], batch.row_keys[position]) == b""
         ):
             return False  # S7: it has evicted its record during the read, maybe after a later write
         if type(record) is bytes:
             return not is_excerpt(record)
         if not batch.owned or record == batch.records[position]:
             return False
-        rkey, now_ms = batch.rkeys[position], self._now.now_ms
-        if now_ms < self._next_repair_ms.get(rkey, 0.0):
+        row_key, now_ms = batch.row_keys[position], self._now.now_ms
+        if now_ms < self._next_repair_ms.get(row_key, 0.0):
             return False
         if len(self._next_repair_ms) >= REPAIRED_MAX:
             self._next_repair_ms.clear()
-        self._next_repair_ms[rkey] = now_ms + REPAIR_MS
+        self._next_repair_ms[row_key] = now_ms + REPAIR_MS
         return True
 
-    def _keep(self, rkey: bytes, record: bytes) -> None:
+    def _keep(self, row_key: bytes, record: bytes) -> None:
         collection = as_indexed(record) or as_large(record)
         if collection is None or collection.encoded_size > REMOTE_BYTES_MAX:  # it would keep pages on the disk
             return
         kept = self.remote_collections
-        kept.pop(rkey, None)
-        kept[rkey] = collection
+        kept.pop(row_key, None)
+        kept[row_key] = collection
         while len(kept) > 1 and (
             len(kept) > REMOTE_COLLECTIONS_MAX or sum(each.memory_size for each in kept.values()) > REMOTE_BYTES_MAX
         ):

@@ -135,7 +135,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     def close(self) -> None:
         """Turns the rows into columns. No row comes after that."""
-        self.slots, self.rkeys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
+        self.slots, self.row_keys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
         sent = self.records
         if self.has_collections and not self.in_pages:
             bases, sent = zip(*map(collection_sync.as_sent, bases, sent), strict=True)
@@ -151,22 +151,22 @@ class WriteBatch(QuorumBatch[WriteRequest]):
                 positions[owner].append(position)
         return dict(positions)
 
-    def find_write(self, rkey: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
+    def find_write(self, row_key: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
         """The write that got the dot, if it is in this batch and has no answer yet."""
         for position in range(self._indexed_rows, len(self.rows)):
             for write_id, write in self.writes_at(position, actor_prefix):
                 self._writes[write_id] = position, write
         self._indexed_rows = len(self.rows)
-        if (rkey, dot) not in self._writes:
+        if (row_key, dot) not in self._writes:
             return None
-        position, write = self._writes[rkey, dot]
+        position, write = self._writes[row_key, dot]
         return write if self.state is OPEN or self.tally.is_open(position) else None
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
         """The write of a value in a row, if it has one."""
-        _, rkey, _, record, sink, index = self.rows[position]
+        _, row_key, _, record, sink, index = self.rows[position]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
-            yield (rkey, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
+            yield (row_key, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
@@ -190,10 +190,10 @@ class WriteBatches(NodeProtocol):
         self.sent: dict[int, WriteBatch] = {}  # unanswered, by id: the oldest first
         self.proposed = shared.proposals  # V2: their dots are issued
 
-    def avoid_proposed(self, rkey: bytes) -> None:
+    def avoid_proposed(self, row_key: bytes) -> None:
         """Before a write that does not replace a proposed record: it gets a new actor."""
-        if rkey in self.proposed:
-            self._dots.retire(self.proposed[rkey][1])
+        if row_key in self.proposed:
+            self._dots.retire(self.proposed[row_key][1])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
         """In the place of an open batch, for changes of groups that this node stores, and that `stored_at` has already."""
@@ -206,7 +206,7 @@ class WriteBatches(NodeProtocol):
         return batch
 
     def add(
-        self, batch: WriteBatch, slot: int, rkey: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
+        self, batch: WriteBatch, slot: int, row_key: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
     ) -> bytes:
         """Puts a record into an open batch, and into the memtable in the place of `local_record`. Returns the record that this
         node has now. Raises PageUnreadable before it has changed anything."""
@@ -219,16 +219,16 @@ class WriteBatches(NodeProtocol):
                     base, record, local_record
                 ):
                     if batch.local:  # the log needs its head, which the chunk lacks
-                        self._journal.store(slot, rkey, base, state)
-                    batch.rows.append((slot, rkey, base, record, sink, index))
+                        self._journal.store(slot, row_key, base, state)
+                    batch.rows.append((slot, row_key, base, record, sink, index))
                     return state
             if not (batch.in_pages and state is local_record):
                 record = collection_sync.ready_to_send(base, record, local_record)
         if batch.local:
-            self._journal.stage(slot, rkey, base, state)
+            self._journal.stage(slot, row_key, base, state)
         if record and record[FORM_AT] > ROWS and needs_conversion(record):  # the form saves most writes a call
             base = UNKNOWN  # V10: an owner merges it, since it has promises of its own
-        batch.rows.append((slot, rkey, base, record, sink, index))
+        batch.rows.append((slot, row_key, base, record, sink, index))
         return state
 
     def send_again(self, batch: WriteBatch, positions: Sequence[int]) -> None:
@@ -249,7 +249,7 @@ class WriteBatches(NodeProtocol):
     def open_internal(
         self,
         slot: int,
-        rkey: bytes,
+        row_key: bytes,
         need: int,
         blind: bool,
         first: WriteBatch | None = None,
@@ -271,7 +271,13 @@ class WriteBatches(NodeProtocol):
             if not first.below_majority:  # N may have grown since
                 need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
         code = (
-            code_of(rkey) | number << GROUP_SHIFT | INTERNAL | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
+            code_of(row_key)
+            | number << GROUP_SHIFT
+            | INTERNAL
+            | blind << 18
+            | local << 17
+            | sloppy << 16
+            | in_pages << 15
         )
         code |= is_repair << 14 | scope << 12 | synced << 11 | need
         batch = self.open.get(code)
@@ -310,10 +316,10 @@ class WriteBatches(NodeProtocol):
             part.close()
         return parts
 
-    def find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:
+    def find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
         """The write that got the dot, if it has no answer yet."""
         for batch in (*self.sent.values(), *self.open.values()):
-            write = batch.find_write(rkey, dot, self._dots.prefix)
+            write = batch.find_write(row_key, dot, self._dots.prefix)
             if write is not None:
                 return write
         return None

@@ -90,9 +90,9 @@ class WriteQuorum(NodeProtocol):
             changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
             if changed and batch.local:
                 self._journal.log_staged(encode_rows(changed))
-            batch.chunk = encode_offers([(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows])
+            batch.chunk = encode_offers([(slot, row_key, b"", record) for slot, row_key, _, record, _, _ in batch.rows])
         else:
-            batch.chunk = encode_chunk(batch.slots, batch.rkeys, batch.sent[0], batch.sent[1])
+            batch.chunk = encode_chunk(batch.slots, batch.row_keys, batch.sent[0], batch.sent[1])
         self._sent[batch.id] = batch
         self._deadlines.note_new()
         if batch.local:
@@ -102,7 +102,7 @@ class WriteQuorum(NodeProtocol):
             (self.unsynced if batch.is_synced else self.unlogged).append(batch)
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         if self._pending_groups and batch.blind and not batch.sloppy:
-            batch.behind_pending = frozenset(compress(count(), map(self._shared.pending_rows.has, batch.rkeys)))
+            batch.behind_pending = frozenset(compress(count(), map(self._shared.pending_rows.has, batch.row_keys)))
         batch.place = self._me
         by_owner = batch.by_owner()
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
@@ -141,7 +141,7 @@ class WriteQuorum(NodeProtocol):
             batch.place = owner
             batch.fallbacks += ((batch.replicas, self._me, owner),)
             del by_owner[owner]
-            self._hints.keep(owner, batch.rkeys, True)
+            self._hints.keep(owner, batch.row_keys, True)
 
     def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
         """R10: sends each write once to each other data centre. Leaves in `by_owner` what does not go in this way."""
@@ -201,7 +201,7 @@ class WriteQuorum(NodeProtocol):
         pick = picker(positions)
         if offered or batch.in_pages:
             return encode_rows([row[:4] for row in pick(batch.rows)], offered)
-        return encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.sent[0]), pick(batch.sent[1]))
+        return encode_chunk(pick(batch.slots), pick(batch.row_keys), pick(batch.sent[0]), pick(batch.sent[1]))
 
     def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
         """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""
@@ -210,10 +210,10 @@ class WriteQuorum(NodeProtocol):
             return set()
         return {
             at
-            for at, (_, rkey, _, record, _, _) in enumerate(picker(positions)(batch.rows))
+            for at, (_, row_key, _, record, _, _) in enumerate(picker(positions)(batch.rows))
             if isinstance(record, IndexedCollection)
             and record.rows
-            and (not hints.ready or peer in hints.hints_of(rkey))
+            and (not hints.ready or peer in hints.hints_of(row_key))
         }
 
     def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
@@ -234,7 +234,7 @@ class WriteQuorum(NodeProtocol):
             groups = batch.by_set(request.positions)
             positions = [i for each in groups if not self._ask_fallback(batch, request.owner, *each) for i in each[1]]
         if positions:
-            self._hints.keep(request.owner, [batch.rkeys[i] for i in positions], False)
+            self._hints.keep(request.owner, [batch.row_keys[i] for i in positions], False)
 
     def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
         if not (batch.sloppy and replicas.has_vote(owner)):
@@ -323,15 +323,15 @@ class WriteQuorum(NodeProtocol):
 
     def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
         """V5: notes a SET that an update may have read, although the result of that update is not stored here yet."""
-        rkey, replicas = batch.rkeys[position], batch.sets[position]
+        row_key, replicas = batch.row_keys[position], batch.sets[position]
         if batch.need > 2 and objectors < len(replicas.writers) - 1:
-            if at in reply.contested or self._holder_of(rkey):
+            if at in reply.contested or self._holder_of(row_key):
                 batch.contested += ((position, batch.may_follow_greater_stamp(position)),)
         elif not batch.below_majority:
             # The holder is this node or an owner that objects, so it can tell.
             is_told = (at, b"") in zip(reply.contested, reply.holders, strict=False)
             if is_told or has_found(
-                self._batches.proposed, rkey, batch.records[position], batch.greater_stamps[position]
+                self._batches.proposed, row_key, batch.records[position], batch.greater_stamps[position]
             ):
                 batch.contested += ((position, False),)
 
@@ -348,12 +348,12 @@ class WriteQuorum(NodeProtocol):
                 holders = {
                     each for position, each in zip(reply.contested, reply.holders, strict=False) if position == at
                 }
-                if (own := self._holder_of(batch.rkeys[i])) and own not in holders:
+                if (own := self._holder_of(batch.row_keys[i])) and own not in holders:
                     reply.contested.append(at)  # the write of that update may come later than its release
                     reply.holders.append(own)
                     holders.add(own)
                 is_doubtful = holders if batch.is_healthy else holders - objectors - batch.tally.answered(i)
-                local = self._store.find(batch.slots[i], batch.rkeys[i]) if is_doubtful else None
+                local = self._store.find(batch.slots[i], batch.row_keys[i]) if is_doubtful else None
                 needs_answers = batch.need > 2 and batch.is_healthy and batch.may_follow_greater_stamp(i)
                 if local and (needs_answers or not versions.is_replaced(batch.records[i], local)):
                     found.add(i)
@@ -405,9 +405,9 @@ class WriteQuorum(NodeProtocol):
         for position in positions if batch.blind else ():
             version = versions.newest(batch.records[position])
             if version is not None and batch.tally.close(position):
-                bucket = self._buckets.get(int.from_bytes(batch.rkeys[position][:BUCKET_NUMBER_BYTES], "big"))
+                bucket = self._buckets.get(int.from_bytes(batch.row_keys[position][:BUCKET_NUMBER_BYTES], "big"))
                 sink, index = batch.sinks[position], batch.indexes[position]
-                self._linearizable.write_again(key_of(batch.rkeys[position]), version, sink, index, bucket)
+                self._linearizable.write_again(key_of(batch.row_keys[position]), version, sink, index, bucket)
 
     def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
         """Counts one more copy, and answers the writes that have enough. HOT"""
@@ -418,7 +418,7 @@ class WriteQuorum(NodeProtocol):
             self._sent.pop(batch.id, None)
         sinks, indexes, records = batch.sinks, batch.indexes, batch.records
         for i in sorted(batch.by_fallback.intersection(reached)) if batch.by_fallback else ():
-            self._fallbacks.counted(batch.rkeys[i], reading=False)
+            self._fallbacks.counted(batch.row_keys[i], reading=False)
             sinks[i].fallback_counted(indexes[i])
         if batch.replicas.distant:
             self._shadowed_writes.remember_local(batch, reached)
@@ -431,13 +431,13 @@ class WriteQuorum(NodeProtocol):
 
     def _answers_later(self, batch: WriteBatch, position: int) -> bool:
         """R21: the SET counts as later than that transaction, so its client has to find all of it afterwards."""
-        rkey, sink, index = batch.rkeys[position], batch.sinks[position], batch.indexes[position]
-        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))) is None:
+        row_key, sink, index = batch.row_keys[position], batch.sinks[position], batch.indexes[position]
+        if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
             return False
         then = Then(
             lambda _: sink.stored(index, batch.records[position]), lambda error: sink.failed(index, as_unknown(error))
         )
-        self._linearizable.run(key_of(rkey), Step(READ_LATEST), STRONG, then, 0, bucket)
+        self._linearizable.run(key_of(row_key), Step(READ_LATEST), STRONG, then, 0, bucket)
         return True
 
     # -- writes that do not reach their level

@@ -41,8 +41,8 @@ class _Crossing(Request):
     started_ms: float
 
     @property
-    def rkeys(self) -> Sequence[bytes]:
-        return self.writes.rkeys
+    def row_keys(self) -> Sequence[bytes]:
+        return self.writes.row_keys
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, RelayReply):

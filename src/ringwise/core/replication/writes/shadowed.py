@@ -67,21 +67,21 @@ class ShadowedWrites(NodeProtocol):
         return [i for i in reached if i not in batch.greater_stamps]
 
     def _is_replaced(self, batch: WriteBatch, position: int) -> bool:
-        local = self._store.find(batch.slots[position], batch.rkeys[position])
+        local = self._store.find(batch.slots[position], batch.row_keys[position])
         return bool(local and versions.is_replaced(batch.records[position], local))
 
     def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
         """Whether the SET, or a write that has replaced it, may have to be written again."""
-        rkey, version = batch.rkeys[position], versions.newest(batch.records[position])
-        local = self._store.find(batch.slots[position], rkey)
+        row_key, version = batch.row_keys[position], versions.newest(batch.records[position])
+        local = self._store.find(batch.slots[position], row_key)
         if not (local and version and self._is_replaced(batch, position)):
             return True
-        return find_replacement(head_of(local), version, partial(self._find_write, batch, rkey)) is not None
+        return find_replacement(head_of(local), version, partial(self._find_write, batch, row_key)) is not None
 
     def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
         """`may_be_earlier`: a majority may have had the greater stamp before the SET began."""
-        rkey, greater_stamp = batch.rkeys[position], batch.greater_stamps[position]
-        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))) is None:
+        row_key, greater_stamp = batch.row_keys[position], batch.greater_stamps[position]
+        if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
             self._fail(batch, position, Flushed())
             return
 
@@ -99,7 +99,7 @@ class ShadowedWrites(NodeProtocol):
         self.remember(batch, [position])
         level = LOCAL_QUORUM if batch.replicas.distant else STRONG
         sink = Then(go_on, partial(self._lost, batch, position))
-        self._linearizable.run(key_of(rkey), Step(READ_LATEST), level, sink, 0, bucket)
+        self._linearizable.run(key_of(row_key), Step(READ_LATEST), level, sink, 0, bucket)
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
         try:
@@ -108,15 +108,17 @@ class ShadowedWrites(NodeProtocol):
             self._fail(batch, position, fault.failure)
 
     def _write_above(self, batch: WriteBatch, position: int) -> None:
-        slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
+        slot, row_key, record = batch.slots[position], batch.row_keys[position], batch.records[position]
         sink, index, greater_stamp = batch.sinks[position], batch.indexes[position], batch.greater_stamps[position]
-        if rkey[:BUCKET_BYTES] not in self._live:
+        if row_key[:BUCKET_BYTES] not in self._live:
             self._fail(batch, position, Flushed())
             return
-        local_record = self._store.find(slot, rkey)
+        local_record = self._store.find(slot, row_key)
         if local_record is None:
             self._loading += 1
-            self._loader.load(slot, rkey, partial(self._loaded, batch, position), partial(self._lost, batch, position))
+            self._loader.load(
+                slot, row_key, partial(self._loaded, batch, position), partial(self._lost, batch, position)
+            )
             return
         if is_linearizable(local_record):  # V10: the first write is a late one now
             self._fail(batch, position, Failure("the key has become linearizable"))
@@ -127,11 +129,11 @@ class ShadowedWrites(NodeProtocol):
         is_abandoned = sink.is_abandoned(index)
         # A fallback node may have handed its copy over, and have no record any more.
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
-            find_write = partial(self._find_write, batch, rkey)
+            find_write = partial(self._find_write, batch, row_key)
             replacement = find_replacement(local_record, version, find_write)
             if replacement is None or replacement.stamp > greater_stamp:
-                same = self._batches.open_internal(slot, rkey, batch.need, False, batch)
-                self._batches.add(same, slot, rkey, local_record, local_record, sink, index)
+                same = self._batches.open_internal(slot, row_key, batch.need, False, batch)
+                self._batches.add(same, slot, row_key, local_record, local_record, sink, index)
                 return
             if (issued := find_write(replacement.dot)) and issued.has_ended_locally:
                 self._fail(
@@ -149,10 +151,10 @@ class ShadowedWrites(NodeProtocol):
             version, contributions = versions.with_contributions(version, local_record)
             context = versions.context_with_versions(context, contributions)
         write, stamp = versions.repetition_of(version, context), self._clock.issue()
-        again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
-        self._batches.avoid_proposed(rkey)
+        again = self._batches.open_internal(slot, row_key, batch.need, True, batch)
+        self._batches.avoid_proposed(row_key)
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
-        self._batches.add(again, slot, rkey, local_record, record, sink, index)
+        self._batches.add(again, slot, row_key, local_record, record, sink, index)
 
     def _loaded(self, batch: WriteBatch, position: int) -> None:
         self._loading -= 1
@@ -162,9 +164,9 @@ class ShadowedWrites(NodeProtocol):
         self._loading -= 1
         self._fail(batch, position, error)
 
-    def _find_write(self, replaced: WriteBatch, rkey: bytes, dot: Dot) -> IssuedWrite | None:
-        write_id = rkey, dot
-        write = self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
+    def _find_write(self, replaced: WriteBatch, row_key: bytes, dot: Dot) -> IssuedWrite | None:
+        write_id = row_key, dot
+        write = self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
         return None if write and write.has_ended_locally and replaced.replicas.distant else write
 
     def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:

@@ -121,12 +121,12 @@ class WriteCoordinator(NodeProtocol):
         anything does not wait for a lock, because later operations on its key could pass it there (B1).
         """
         bucket = bucket or self._home
-        slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
         if self._locked.may_delay_sets and not has_waited:
             again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
-            if self._locked.delays_set(slot, rkey, again):
+            if self._locked.delays_set(slot, row_key, again):
                 return
-        if rkey in self._open_reads:
+        if row_key in self._open_reads:
             self.seal()
         batch = self.open.get(bucket.code | self._groups[self._owner_set[slot]] | level.code)
         if batch is None:
@@ -139,27 +139,29 @@ class WriteCoordinator(NodeProtocol):
                 return
         if not batch.local:
             self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
-        elif (old := self._store.find(slot, rkey)) is None:
+        elif (old := self._store.find(slot, row_key)) is None:
             again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
-            self._loader.load(slot, rkey, again, partial(sink.failed, index))
-        elif rkey in self._guarded or (old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)):
+            self._loader.load(slot, row_key, again, partial(sink.failed, index))
+        elif row_key in self._guarded or (
+            old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)
+        ):
             self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
         else:
             base = old[CHECKSUM]
             try:
-                if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
-                    old = versions.merge(old, self._proposed[rkey][1])
-                    del self._proposed[rkey]  # the store has its dots from now on
+                if self._proposed and row_key in self._proposed:  # it comes after that step, if the step takes effect
+                    old = versions.merge(old, self._proposed[row_key][1])
+                    del self._proposed[row_key]  # the store has its dots from now on
                 if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
                     stamp = self._clock.issue()
                 record = self._dots.put(old, value, stamp, expiry_ms)
             except PageUnreadable as fault:
                 sink.failed(index, fault.failure)
                 return
-            self._stage(slot, rkey, base, record)
-            batch.rows.append((slot, rkey, base, record, sink, index))
+            self._stage(slot, row_key, base, record)
+            batch.rows.append((slot, row_key, base, record, sink, index))
             if self._reserved and batch.need > 1:  # R11: at once, because the holder's write may come in this turn
-                self._note_sets((rkey,), (record,))
+                self._note_sets((row_key,), (record,))
 
     def _put_later(
         self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, *rest: object
@@ -188,26 +190,26 @@ class WriteCoordinator(NodeProtocol):
             return
         bucket = bucket or self._buckets.home
         slot = bucket.slot_of(key)
-        rkey = bucket.row_key(key)
+        row_key = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
         given = key, write, level, sink, index, bucket
         again = partial(resume_write, sink, index, self.write, *given, stamp=stamp, blind=blind, has_waited=True)
         if (
             self._locked.may_delay_sets
             and not (has_waited or write.derived)
-            and self._locked.delays_set(slot, rkey, again)
+            and self._locked.delays_set(slot, row_key, again)
         ):
             return
-        batch = self.batch_for(slot, rkey, level, blind, again, sink, index, bucket)
+        batch = self.batch_for(slot, row_key, level, blind, again, sink, index, bucket)
         if batch is None:
             return
         if not batch.local:
             self._forward(key, slot, write, level, blind, sink, index, bucket)
             return
-        local_record = self._local_record(slot, rkey, again, sink, index)
+        local_record = self._local_record(slot, row_key, again, sink, index)
         if local_record is None:
             return
-        if is_linearizable(local_record) or (rkey in self._guarded and not write.derived):
+        if is_linearizable(local_record) or (row_key in self._guarded and not write.derived):
             self._linearizable.write(key, write, level, sink, index, bucket)
             return
         context = write.context
@@ -228,18 +230,18 @@ class WriteCoordinator(NodeProtocol):
             stamp = 0
         elif stamp <= greatest or stamp <= self.floors.get(slot, 0):
             stamp = self._clock.issue()
-        self.batches.avoid_proposed(rkey)
+        self.batches.avoid_proposed(row_key)
         try:
             record = self._dots.write(local_record, write, stamp)
             if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
                 sink.failed(index, SiblingsTooLarge(len(record), limit))
                 return
-            self.batches.add(batch, slot, rkey, local_record, record, sink, index)
+            self.batches.add(batch, slot, row_key, local_record, record, sink, index)
         except PageUnreadable as fault:
             self._loader.recover(fault, again, partial(sink.failed, index))
             return
         if blind and batch.need > 1:
-            self._note_sets((rkey,), (record,))
+            self._note_sets((row_key,), (record,))
 
     # -- records that were read
 
@@ -264,7 +266,7 @@ class WriteCoordinator(NodeProtocol):
     def repair(
         self,
         slot: int,
-        rkey: bytes,
+        row_key: bytes,
         record: bytes,
         need: int,
         sink: Sink,
@@ -275,17 +277,17 @@ class WriteCoordinator(NodeProtocol):
         synced: bool = False,
     ) -> None:
         """Brings a merged record to the owners (R3), without a new dot. `names`: only these members of a large collection."""
-        if rkey[:BUCKET_BYTES] not in self._live:
+        if row_key[:BUCKET_BYTES] not in self._live:
             sink.failed(index, Flushed())
             return
         replicas, is_excerpt = self._topology.sets[self._owner_set[slot]], collection_excerpts.is_excerpt(record)
         # T4: a partner's vote counts only with that of this node, and of two owners none can be spared.
         shares_vote = self._me == replicas.extra and replicas.partner is not None and need > 1 and not is_excerpt
         owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
-        local_record = self._store.find(slot, rkey) if owned else b""
+        local_record = self._store.find(slot, row_key) if owned else b""
         if local_record is None:
-            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope, sloppy, synced)
-            self._loader.load(slot, rkey, again, partial(sink.failed, index))
+            again = partial(self.repair, slot, row_key, record, need, sink, index, names, scope, sloppy, synced)
+            self._loader.load(slot, row_key, again, partial(sink.failed, index))
             return
         if owned and (self._store.failed or not self._topology.formed):
             sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
@@ -293,22 +295,22 @@ class WriteCoordinator(NodeProtocol):
         self._clock.follow(versions.max_stamp(record), self._now.wall_ms)  # V12: no version leaves ahead of the clock.
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
         batch = self.batches.open_internal(
-            slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced
+            slot, row_key, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced
         )
         if is_excerpt:  # it is marked, because it is not the whole record
-            batch.rows.append((slot, rkey, OFFERED, record, sink, index))
+            batch.rows.append((slot, row_key, OFFERED, record, sink, index))
             return
 
-        def add_to_batch(slot: int, rkey: bytes, local: bytes, merged: bytes) -> None:
+        def add_to_batch(slot: int, row_key: bytes, local: bytes, merged: bytes) -> None:
             if isinstance(merged, IndexedCollection) and names is not None:
                 merged = collection_excerpts.with_confirmation(merged, names)
             elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local[:8]:
                 sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
                 return
-            self.batches.add(batch, slot, rkey, local, merged, sink, index)
+            self.batches.add(batch, slot, row_key, local, merged, sink, index)
 
         try:
-            self._shared.incoming.store(slot, rkey, local_record, record, put=add_to_batch)
+            self._shared.incoming.store(slot, row_key, local_record, record, put=add_to_batch)
         except PageUnreadable as fault:
             sink.failed(index, fault.failure)
 
@@ -317,7 +319,7 @@ class WriteCoordinator(NodeProtocol):
     def batch_for(
         self,
         slot: int,
-        rkey: bytes,
+        row_key: bytes,
         level: Level,
         blind: bool,
         again: Callable[[], None],
@@ -330,23 +332,25 @@ class WriteCoordinator(NodeProtocol):
 
         `is_chosen`: it is too late to refuse it (R12), so it may fill the memtable as far as the write of a peer may.
         """
-        if rkey in self._open_reads:
+        if row_key in self._open_reads:
             self.seal()
         code = bucket.code | self._groups[self._owner_set[slot]] | level.code | NOT_BLIND * (not blind)
         return self.open.get(code) or self._open_batch(slot, level, blind, again, sink, index, bucket, is_chosen)
 
-    def _local_record(self, slot: int, rkey: bytes, again: Callable[[], None], sink: Sink, index: int) -> bytes | None:
+    def _local_record(
+        self, slot: int, row_key: bytes, again: Callable[[], None], sink: Sink, index: int
+    ) -> bytes | None:
         """This node's record; None if it has to be loaded, and `again` will run."""
-        record = self._store.find(slot, rkey)
+        record = self._store.find(slot, row_key)
         if record is None:
 
             def loaded() -> None:
-                if rkey[:BUCKET_BYTES] in self._live:
+                if row_key[:BUCKET_BYTES] in self._live:
                     again()
                 else:  # T5: what an update has read is void, too
                     sink.failed(index, Flushed())
 
-            self._loader.load(slot, rkey, loaded, partial(sink.failed, index))
+            self._loader.load(slot, row_key, loaded, partial(sink.failed, index))
         return record
 
     def _open_batch(
