@@ -42,7 +42,7 @@ class Acknowledgements(NodeProtocol):
         self._turn.on(turn_end.ACKNOWLEDGEMENTS, self._release_logged)
 
     def _release_logged(self) -> None:
-        """HOT"""
+        # hot path
         assert not self._journal.entries, "stored before sent"
         quorum, replica, store = self._write_quorum, self._replica, self._store
         if quorum.unsynced or self._read_quorum.unsynced or replica.synced_replies:

@@ -61,14 +61,15 @@ class Fibers:
         self._maker: greenlet | None = None
 
     def start(self, work: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        """Runs work until it ends or waits. What it raises is raised here, or in the call that has resumed it. HOT"""
+        """Runs work until it ends or waits. What it raises is raised here, or in the call that has resumed it."""
+        # hot path
         fiber = self._idle.pop() if self._idle else self._new_fiber()
         fiber.parent, fiber.fibers, fiber.waits = getcurrent(), self, 0
         if fiber.switch(work, arguments):
             self._keep(fiber)
 
     def resume(self, fiber: Fiber) -> None:
-        """HOT"""
+        # hot path
         if fiber in self.waiting:  # else it was cancelled
             del self.waiting[fiber]
             fiber.parent = getcurrent()
@@ -118,14 +119,15 @@ class Future:
     _fiber: Fiber | None = None
 
     def set(self, outcome: object = None) -> None:
-        """HOT"""
+        # hot path
         if self._outcome is _PENDING:
             self._outcome = outcome
             if (fiber := self._fiber) is not None:
                 fiber.fibers.resume(fiber)
 
     def get(self) -> Any:
-        """Waits for the outcome, and raises it if it is a Failure. HOT"""
+        """Waits for the outcome, and raises it if it is a Failure."""
+        # hot path
         if self._outcome is _PENDING:
             fiber = self._fiber = current()
             assert type(fiber) is Fiber, "only a fiber can wait"

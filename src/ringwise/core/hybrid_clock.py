@@ -65,7 +65,8 @@ class HybridClock:
         return stamp
 
     def advance(self, wall_ms: int, logical: int = 0) -> None:
-        """Follows the wall clock, also if it was set back by much. HOT"""
+        """Follows the wall clock, also if it was set back by much."""
+        # hot path
         stamp = (wall_ms << LOGICAL_BITS) + logical
         if stamp > self.last:
             self.last = stamp
@@ -73,7 +74,8 @@ class HybridClock:
             self.rewind(wall_ms)
 
     def issue(self) -> int:
-        """The stamp of a write in this turn. The one before it is left for the result of a merge function (V6). HOT"""
+        """The stamp of a write in this turn. The one before it is left for the result of a merge function (V6)."""
+        # hot path
         self.last = stamp = self.last + 2
         return stamp
 

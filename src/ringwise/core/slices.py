@@ -74,7 +74,8 @@ def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
 
 
 def paced_if_many(items: Collection[T]) -> Iterable[T]:
-    """The same, at no cost for a few. HOT"""
+    """The same, at no cost for a few."""
+    # hot path
     return paced(items) if len(items) > PACED_AT_ONCE else items
 
 
@@ -91,7 +92,8 @@ class Slices:
         self.wanted = Signal()  # `go_on` is, for a slice or for new time
 
     def run(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Lets the work pause. Afterwards, `is_long` of its fiber tells whether it has come to a pause. HOT"""
+        """Lets the work pause. Afterwards, `is_long` of its fiber tells whether it has come to a pause."""
+        # hot path
         fiber = current()
         if fiber.slices is not None:
             return work(*arguments)
@@ -107,7 +109,8 @@ class Slices:
                     self.wanted.notify()
 
     def check(self) -> None:
-        """Within `run`, for work whose length only the clock can tell: pauses if the time is used up. HOT"""
+        """Within `run`, for work whose length only the clock can tell: pauses if the time is used up."""
+        # hot path
         fiber, now_ms = current(), self.clock_ms()
         if fiber.since_ms is not None:
             self._left_ms -= now_ms - fiber.since_ms

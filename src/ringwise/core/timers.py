@@ -157,7 +157,8 @@ class Deadlines(Timer, Generic[K, V]):
         self.has_new = False
 
     def note_new(self) -> None:
-        """The table has got an entry. HOT"""
+        """The table has got an entry."""
+        # hot path
         if not self.has_new:
             self.has_new = True
             self.after(self._first_ms)

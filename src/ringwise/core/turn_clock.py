@@ -84,7 +84,8 @@ class TurnClock:
         self._majority_offset_ms = 0.0  # by the clocks of the others, while this one is wrong
 
     def begin(self, machine_ms: int, now_ms: float) -> float:
-        """Begins a turn. Returns the machine's time minus the monotonic time. HOT"""
+        """Begins a turn. Returns the machine's time minus the monotonic time."""
+        # hot path
         self.machine_ms = machine_ms
         self.now_ms = now_ms
         offset_ms = machine_ms - now_ms

@@ -59,7 +59,8 @@ class TurnEnd:
         self._calls[phase] = call
 
     def run(self, phases: int = ALL) -> None:
-        """Until none of these is asked for. HOT"""
+        """Until none of these is asked for."""
+        # hot path
         if self.next:
             self.asked, self.next = self.asked | self.next, 0
         while asked := self.asked & phases:

@@ -66,7 +66,8 @@ class FrameReader(Generic[T]):
         self._missing = 0  # of its bytes
 
     def feed(self, data: bytes) -> list[T]:
-        """The messages that are now complete, in order. Raises FrameDamaged. HOT"""
+        """The messages that are now complete, in order. Raises FrameDamaged."""
+        # hot path
         if self._begun is not None:
             self._missing -= self._begun.write(data)
             if self._missing > 0:

@@ -14,7 +14,8 @@ IsUp = Callable[[NodeId], bool]
 
 
 def is_first(owners: tuple[NodeId, ...], me: NodeId, is_up: IsUp) -> bool:
-    """Whether `me` is the first live one of these owners. HOT"""
+    """Whether `me` is the first live one of these owners."""
+    # hot path
     for owner in owners:
         if owner == me or is_up(owner):
             return owner == me

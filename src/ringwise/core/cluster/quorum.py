@@ -85,10 +85,11 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return self.parts or (self,)
 
     def votes(self, nodes: Collection[NodeId], reading: bool = False) -> int:
-        """The votes of these nodes. Those beyond the majority of a part cannot stand for another part. HOT
+        """The votes of these nodes. Those beyond the majority of a part cannot stand for another part.
 
         `reading`: each node has a copy to show, which counts without a partner, and also if it is on a fallback node.
         """
+        # hot path
         if not self.parts:
             if reading:
                 return len(nodes)

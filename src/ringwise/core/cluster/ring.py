@@ -42,7 +42,8 @@ VIRTUAL_NODES_MIN = 100  # a light node, too, shares slots with many others
 
 
 def slot_of(key: bytes) -> int:
-    """The slot of a key: crc16 (XMODEM) of the key, or of the text in its first non-empty `{…}` (hashtag). HOT"""
+    """The slot of a key: crc16 (XMODEM) of the key, or of the text in its first non-empty `{…}` (hashtag)."""
+    # hot path
     if HASHTAG in key and (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
         key = key[start:end]
     return crc_hqx(key, 0) & 16383
@@ -86,7 +87,8 @@ def slot_in(number: int, key: bytes) -> int:
 
 
 def slots_of_rows(row_keys: list[bytes]) -> list[int]:
-    """Returns the slots of row keys of one bucket that end with their keys, as all do but hints. HOT"""
+    """Returns the slots of row keys of one bucket that end with their keys, as all do but hints."""
+    # hot path
     if row_keys[0][0] >= _OWN_BUCKETS:
         return list(map(slot_of_row, row_keys))
     return [slot_of(key) if HASHTAG in (key := row_key[KEY_AT:]) else crc_hqx(key, 0) & 16383 for row_key in row_keys]

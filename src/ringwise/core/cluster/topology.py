@@ -175,7 +175,8 @@ class Topology:
         return tuple(owner for owner in serving if self.datacenter_of[owner] == datacenter)
 
     def moved_last(self, slots: Sequence[int], epoch: int) -> int:
-        """Returns one of these slots whose owners have changed after the epoch, or else any of them. HOT"""
+        """Returns one of these slots whose owners have changed after the epoch, or else any of them."""
+        # hot path
         return slots[0] if epoch >= self.changed_max else max(slots, key=self.changed.__getitem__)
 
     def stores(self, node: NodeId, slot: int) -> bool:

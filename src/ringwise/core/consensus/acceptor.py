@@ -104,7 +104,7 @@ class StepAcceptor(VoteTable):
         return vote
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
-        """HOT"""
+        # hot path
         if self._early is not None:
             self.when_loaded(partial(self.receive_several, link, message))
             return
@@ -169,7 +169,8 @@ class StepAcceptor(VoteTable):
         self._peers.post(link, encode(Wanted(name)))
 
     def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
-        """It counts only after `tell`. HOT"""
+        """It counts only after `tell`."""
+        # hot path
         topology, name, ballot = self._topology, message.name, message.ballot
         if refusal := self.refusal(holder, message.epoch, name, message.slot):
             return StepVote(message.id, refusal)
@@ -227,7 +228,7 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
 
     def _differing(self, message: PrepareStep) -> list[int]:
-        """HOT"""
+        # hot path
         if not message.checksums:
             return []
         found = map(self._store.find, [message.slot] * len(message.row_keys), message.row_keys)

@@ -67,7 +67,7 @@ class JointVotes(NodeProtocol):
         return (each for vote in self.by_ballot.values() if vote.is_accepted for each in vote.groups.values())
 
     def begin(self, proposal: Proposal, groups: Iterable[BulkGroup]) -> JointVote:
-        """HOT"""
+        # hot path
         named, topology = {each.name: each for each in groups}, self._topology
         slots = {topology.owner_set[each.slot]: each.slot for each in named.values()}
         must_tell = max([len(topology.owners[slot]) for slot in slots.values()]) > 3
@@ -81,7 +81,7 @@ class JointVotes(NodeProtocol):
         return vote
 
     def log(self, vote: JointVote) -> None:
-        """HOT"""
+        # hot path
         if self._store.failed:
             return
         proposal, groups = vote.proposal, vote.groups.values()
@@ -93,7 +93,7 @@ class JointVotes(NodeProtocol):
             self._shared.synced_log.note()
 
     def close(self, vote: JointVote) -> None:
-        """HOT"""
+        # hot path
         del self.by_ballot[vote.proposal.ballot]
         for name in vote.groups:
             del self.open[name]
@@ -101,13 +101,14 @@ class JointVotes(NodeProtocol):
             self._shared.guarded.remove(vote.row_keys())
 
     def keep_settled(self, vote: JointVote, names: Iterable[bytes]) -> None:
-        """HOT"""
+        # hot path
         vote.used_ms = self._now.now_ms
         self.settled.update(dict.fromkeys(names, vote))
         self.to_forget.append(vote)
 
     def drop(self, vote: JointVote) -> None:
-        """It must be closed. HOT"""
+        """It must be closed."""
+        # hot path
         settled = self.settled
         del self.all[vote]
         for name in vote.groups:

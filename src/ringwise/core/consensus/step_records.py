@@ -33,7 +33,8 @@ def exists(record: bytes, wall_ms: int) -> bool:
 
 
 def small_row(held: LeasedKey, after: bytes) -> Row | None:
-    """The change as other owners get it; None if it is large. Raises PageUnreadable. HOT"""
+    """The change as other owners get it; None if it is large. Raises PageUnreadable."""
+    # hot path
     base, sent = held.record[:CHECKSUM_BYTES], after
     if type(after) is not bytes:
         if type(after) is LargeString or size_of_change(held.record, after) > CHANGE_BYTES_MAX:
@@ -43,7 +44,8 @@ def small_row(held: LeasedKey, after: bytes) -> Row | None:
 
 
 def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
-    """Returns a change of any size for owners that have `record`. It may pause, and raises PageUnreadable. HOT"""
+    """Returns a change of any size for owners that have `record`. It may pause, and raises PageUnreadable."""
+    # hot path
     if type(after) is bytes:
         return slot, row_key, record[:CHECKSUM_BYTES], after
     encode_if_whole(record, after)

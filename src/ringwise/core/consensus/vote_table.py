@@ -158,7 +158,7 @@ class VoteTable(NodeProtocol):
         return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
 
     def votes_on(self, name: bytes, scope: int = EVERYWHERE) -> GroupVotes | None:
-        """HOT"""
+        # hot path
         if self._joint_votes:
             self._separate(name)
         return self.groups.get(name + LOCAL_LANE if scope == LOCAL else name)
@@ -206,7 +206,7 @@ class VoteTable(NodeProtocol):
         self._promise(group, ballot)
 
     def _guard(self, group: GroupVotes, row_keys: Iterable[bytes]) -> None:
-        """HOT"""
+        # hot path
         if not group.is_synced:
             group.is_synced = True
             self._shared.synced_log.note()
@@ -268,7 +268,8 @@ class VoteTable(NodeProtocol):
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
         """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
-        ballot `settled`. HOT"""
+        ballot `settled`."""
+        # hot path
         if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
             return False
         if (group := self.votes_on(name)) is None:
@@ -276,7 +277,8 @@ class VoteTable(NodeProtocol):
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool:
-        """It counts only `after_log`. `row_key`: of the key that the steps will use. HOT"""
+        """It counts only `after_log`. `row_key`: of the key that the steps will use."""
+        # hot path
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
         self.log_open(self.promise(name, slot, ballot, [row_key], is_synced))
@@ -287,7 +289,8 @@ class VoteTable(NodeProtocol):
             self._log(group)
 
     def can_promise(self, name: bytes, ballot: bytes) -> bool:
-        """No step may be open in the group. HOT"""
+        """No step may be open in the group."""
+        # hot path
         if (local := self.groups.get(name + LOCAL_LANE)) is not None and ballot <= local.near:
             return False
         if (vote := self.joint.settled.get(name)) is not None:
@@ -295,7 +298,8 @@ class VoteTable(NodeProtocol):
         return ballot > (group.promised if (group := self.groups.get(name)) else self._floor)
 
     def has_promised(self, name: bytes, ballot: bytes) -> bool:
-        """Returns whether that is the ballot of the open step. HOT"""
+        """Returns whether that is the ballot of the open step."""
+        # hot path
         if (vote := self.joint.open.get(name)) is not None:
             return vote.proposal.ballot == ballot
         group = self.groups.get(name)
@@ -311,7 +315,8 @@ class VoteTable(NodeProtocol):
         scope: int = EVERYWHERE,
         is_near: bool = True,
     ) -> GroupVotes:
-        """In memory, for a group without an open step. HOT"""
+        """In memory, for a group without an open step."""
+        # hot path
         self._open_step(group := self._group(name, slot, scope), ballot, is_near)
         if len(self._topology.owners[slot]) > 3:  # The reason is in `StepAcceptor.vote`.
             group.must_tell = True
@@ -331,7 +336,8 @@ class VoteTable(NodeProtocol):
     def accept_row(
         self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
     ) -> None:
-        """The caller has seen that no greater ballot is promised. HOT"""
+        """The caller has seen that no greater ballot is promised."""
+        # hot path
         slot, row_key, base, record = row
         if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
             self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
@@ -346,7 +352,8 @@ class VoteTable(NodeProtocol):
     # -- the same votes on the groups of a transaction (joint_votes.py)
 
     def promise_all(self, proposal: Proposal, groups: list[BulkGroup]) -> JointVote:
-        """No other step may be open in these groups. HOT"""
+        """No other step may be open in these groups."""
+        # hot path
         if (vote := self.joint.by_ballot.get(ballot := proposal.ballot)) is not None:
             return vote
         if not self._joint_votes:
@@ -363,7 +370,8 @@ class VoteTable(NodeProtocol):
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """A vote with more than three owners is taken apart, because they must acknowledge the end of each group's step. HOT"""
+        """A vote with more than three owners is taken apart, because they must acknowledge the end of each group's step."""
+        # hot path
         if (vote := self.promise_all(proposal, groups)).is_accepted:
             return
         vote.accepted_ms = self._now.now_ms
@@ -375,7 +383,8 @@ class VoteTable(NodeProtocol):
             self.phantoms.note(vote.row_keys())
 
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
-        """`may_lack` says that this node may not have stored the changes yet (R21). HOT"""
+        """`may_lack` says that this node may not have stored the changes yet (R21)."""
+        # hot path
         pending, ballot = self._pending_groups, vote.proposal.ballot
         self.joint.close(vote)
         self._open.difference_update(vote.groups)
@@ -390,7 +399,8 @@ class VoteTable(NodeProtocol):
         self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
 
     def forget_all(self, vote: JointVote) -> None:
-        """A group that is in use keeps its ballot. HOT"""
+        """A group that is in use keeps its ballot."""
+        # hot path
         for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.reservations.names)):
             self._copy_settled(name)
         self._floor = max(self._floor, vote.proposal.ballot)
@@ -432,7 +442,7 @@ class VoteTable(NodeProtocol):
         return group
 
     def _settle(self, group: GroupVotes, ballot: bytes) -> None:
-        """HOT"""
+        # hot path
         if ballot <= group.settled:
             return
         group.settled, group.is_known = ballot, False
@@ -449,7 +459,8 @@ class VoteTable(NodeProtocol):
                 self._shared.pending_rows.settle(group.lane)
 
     def _end_step(self, group: GroupVotes) -> None:
-        """No step is open in this lane any more. HOT"""
+        """No step is open in this lane any more."""
+        # hot path
         other = self.groups.get(group.name if group.scope == LOCAL else group.name + LOCAL_LANE)
         if other is None or not other.is_open:
             self._open.discard(group.name)

@@ -121,10 +121,8 @@ def position_in(stored: bytes) -> int:
 
 
 def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
-    """Returns `position_in`, and the row key of `split_storage_key`, for each storage key.
-
-    HOT: most keys are intact, and have no `row`. So it checks their hashes and lengths in columns.
-    """
+    """Returns `position_in`, and the row key of `split_storage_key`, for each storage key."""
+    # hot path: most keys are intact, and have no `row`. So it checks their hashes and lengths in columns.
     names, heads = keys_in(stored), b"".join([key[_HEAD] for key in stored])
     hashes, lengths = b"".join(map(xxh3_64_digest, names)), pack(f">{len(names)}I", *map(len, names))
     columns = [heads[at::_NAME_AT] for at in range(_NAME_AT)]
@@ -154,7 +152,7 @@ def first_storage_key(bucket: bytes, position: int) -> bytes:
 
 
 def storage_key(slot: int, row_key: bytes) -> bytes:
-    """HOT: `key_of` and `hash48` are written out."""
+    # hot path: `key_of` and `hash48` are written out.
     hashed = xxh3_64_digest(row_key[KEY_AT : KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1])])
     return _pack_head(slot, row_key, hashed) + row_key[BUCKET_BYTES:]
 

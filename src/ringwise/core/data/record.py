@@ -396,7 +396,8 @@ def is_intact(record: bytes) -> bool:
 
 
 def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
-    """The canonical bytes of a state; b"" for the empty state. `rows_checksum`: the one that it has if it has rows. HOT"""
+    """The canonical bytes of a state; b"" for the empty state. `rows_checksum`: the one that it has if it has rows."""
+    # hot path
     global _last
     siblings = state.siblings
     for each in siblings:
@@ -452,14 +453,15 @@ _last: tuple[bytes, Record] = (b"", NOTHING)
 
 
 def _remember(record: bytes, state: Record) -> None:
-    """HOT"""
+    # hot path
     global _last
     if len(record) <= REMEMBERED_BYTES_MAX:
         _last = record, state
 
 
 def unpack(record: bytes) -> Record:
-    """The state in bytes that were accepted before. Callers must not change it, since it may be cached. HOT"""
+    """The state in bytes that were accepted before. Callers must not change it, since it may be cached."""
+    # hot path
     global _last
     if not record:
         return NOTHING

@@ -81,7 +81,8 @@ class DeadCopies:
 
 
 def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
-    """Returns the keys that exist, by all owners that have answered for their slots. HOT"""
+    """Returns the keys that exist, by all owners that have answered for their slots."""
+    # hot path
     owner_set = topology.owner_set
     by_set: dict[int, list[bytes]] = defaultdict(list)
     for position, key in names:

@@ -191,7 +191,8 @@ class Reservations(NodeProtocol):
         return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
     def reserve(self, asker: Asker, slot: int, row_key: bytes) -> bool:
-        """Returns whether the asker holds the key at once. HOT"""
+        """Returns whether the asker holds the key at once."""
+        # hot path
         if row_key in self._holders:
             holder = self._holders[row_key]
             if holder[0].peer != asker.peer or holder[0].id == BULK_ID:
@@ -207,8 +208,8 @@ class Reservations(NodeProtocol):
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
-        """Ends a node's reservation, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b"".
-        HOT"""
+        """Ends a node's reservation, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b""."""
+        # hot path
         holder = self._holders.get(row_key)
         if holder is not None and holder[0].peer == peer and holder[0].id <= upto:
             if written:
@@ -243,14 +244,15 @@ class Reservations(NodeProtocol):
         )
 
     def lock(self, asker: Asker, groups: Iterable[messages.BulkGroup]) -> None:
-        """Reserves the free ones among these groups for the part of a transaction. HOT"""
+        """Reserves the free ones among these groups for the part of a transaction."""
+        # hot path
         holders, now_ms = self._holders, self._now.now_ms
         holders.update({each.name: (asker, each.slot, now_ms) for each in groups if each.name not in holders})
         if not self._timer.is_set:
             self._timer.after(self._timeout_ms)
 
     def unlock(self, asker: Asker, names: Iterable[bytes]) -> None:
-        """HOT"""
+        # hot path
         holders = self._holders
         for name in names:
             if name in holders and holders[name][0] is asker:
@@ -270,7 +272,8 @@ class Reservations(NodeProtocol):
             asker.granted(slot, row_key)
 
     def receive(self, link: Link, message: Reserve) -> None:
-        """The answer waits for no holder, so that contention never looks like a late peer. HOT"""
+        """The answer waits for no holder, so that contention never looks like a late peer."""
+        # hot path
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
         peer, upto = link.peer, message.id - 1
@@ -306,7 +309,8 @@ class Reservations(NodeProtocol):
         self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
 
     def _grant(self, asker: _Remote, grants: Granted) -> None:
-        """Adds the promises that were asked for, as far as nothing is unusual. HOT"""
+        """Adds the promises that were asked for, as far as nothing is unusual."""
+        # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
         for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
             slot, row_key, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced

@@ -35,7 +35,8 @@ class Polls(NodeProtocol):
         self._turn.on(turn_end.STEP_QUESTIONS, self._send)
 
     def ask(self, owner: NodeId, poll: Poll) -> bool:
-        """As `Peers.ask`. HOT"""
+        """As `Peers.ask`."""
+        # hot path
         if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
             return self._peers.ask(owner, poll, poll.frame)
         self._unsent[owner, poll.shared.is_synced].append(poll)

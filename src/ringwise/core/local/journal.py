@@ -68,7 +68,8 @@ class Journal:
             entries.append(chunk or [row])
 
     def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
-        """The same for a row of step_rows.py, which is plain, and for which no command waits. HOT"""
+        """The same for a row of step_rows.py, which is plain, and for which no command waits."""
+        # hot path
         self._store.put(slot, row_key, base, row)
         votes, entries = self._votes, self.entries
         if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
@@ -90,7 +91,8 @@ class Journal:
         return encode_head(record, state.trees, generation)
 
     def store_chunk(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""
+        """The same for the records of a frame that were made from the present ones. Returns the positions of the others."""
+        # hot path
         if only_absent:
             others = self._store.put_absent(chunk.slots, chunk.row_keys, chunk.records)
         else:
@@ -108,7 +110,8 @@ class Journal:
         return others
 
     def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
-        """Removes records: (slot, row key, present record). HOT"""
+        """Removes records: (slot, row key, present record)."""
+        # hot path
         for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
             slots, row_keys, present = zip(*of_bucket, strict=True)
             self._store.remove_many(slots, row_keys, present)

@@ -45,7 +45,8 @@ class LongSteps:
         peers.timers.add(slices.go_on, slices.wanted)
 
     def run(self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """`Slices.run` for a step. If that turns out to be long, its slot is busy while it waits. HOT"""
+        """`Slices.run` for a step. If that turns out to be long, its slot is busy while it waits."""
+        # hot path
         fiber = current()
         watchers, fiber.watchers = fiber.watchers, (partial(self._while_waiting, slot),)
         try:

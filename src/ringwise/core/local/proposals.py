@@ -12,7 +12,8 @@ Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
 def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
-    """Unless another one has taken its place. HOT"""
+    """Unless another one has taken its place."""
+    # hot path
     if row_key in proposals and proposals[row_key][1] is after:
         del proposals[row_key]
 

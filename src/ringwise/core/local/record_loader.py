@@ -125,7 +125,8 @@ class RecordLoader:
 
     def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
         """Returns the present records of some slots and row keys, however small the cache is. A fiber may wait for them,
-        or get a Failure. HOT"""
+        or get a Failure."""
+        # hot path
         records = [*starmap(self._store.find, rows)]
         return self._load_all(rows, records) if None in records else cast("list[bytes]", records)
 

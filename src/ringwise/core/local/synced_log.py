@@ -38,7 +38,8 @@ class SyncedLog:
         self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def go_on(self) -> None:
-        """The log has all of this turn. HOT"""
+        """The log has all of this turn."""
+        # hot path
         store, waiting = self._store, self._waiting
         if self._is_noted or store.waits_for_sync:
             self._position, self._is_noted = store.position, False

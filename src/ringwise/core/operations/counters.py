@@ -60,7 +60,8 @@ class _Sum(Struct, gc=False):
 
 
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
-    """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none. HOT"""
+    """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none."""
+    # hot path
     added, pending = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount), draft.sum
     if type(pending) is _Sum and type(pending.number) is int:
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
@@ -76,7 +77,8 @@ def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
 
 
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
-    """Most counters have never been set, and have not expired. Their `number` is that before `amount`. HOT"""
+    """Most counters have never been set, and have not expired. Their `number` is that before `amount`."""
+    # hot path
     number, counted, actor = 0, [], b""
     if record and record[FORM_AT] != GENERAL:
         return None

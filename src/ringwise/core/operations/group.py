@@ -72,7 +72,8 @@ class Drafts:
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def draft(self, key: bytes, changes: bool = False) -> Draft:
-        """Successive changes of a collection become one, as long as that is quick to write (B5). HOT"""
+        """Successive changes of a collection become one, as long as that is quick to write (B5)."""
+        # hot path
         draft = self.open(key, changes)
         draft.is_unbounded = True
         if key not in (uses := self._uses[-1]):

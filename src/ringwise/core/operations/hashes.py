@@ -22,7 +22,8 @@ _NO_ROWS: NewRows = {}
 
 
 def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
-    """`pairs`: field, value, … Returns how many fields are new. HOT"""
+    """`pairs`: field, value, … Returns how many fields are new."""
+    # hot path
     if len(pairs) > AT_ONCE:
         return in_parts(draft, pairs, lambda part: hash_set(draft, bytes_max, *part))
     pending = draft.sum

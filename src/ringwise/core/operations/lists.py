@@ -124,7 +124,8 @@ def _pop_many(draft: Draft, left: bool, count: int) -> list[bytes]:
 
 
 def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
-    """Returns the length. HOT"""
+    """Returns the length."""
+    # hot path
     ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
     if ends.number or creates:
         size = ends.size + sum(map(len, elements)) + ELEMENT_BYTES * len(elements)
@@ -142,7 +143,8 @@ def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements
 
 
 def list_pop(draft: Draft, left: bool, count: int) -> list[bytes] | None:
-    """None if the key is absent. HOT"""
+    """None if the key is absent."""
+    # hot path
     ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
     if not ends.number:
         return None

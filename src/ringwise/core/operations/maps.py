@@ -25,7 +25,8 @@ from ringwise.core.operations.row_writes import RowWrites, write_rows
 
 
 def fields_of(kind: Kind, draft: Draft, names: Sequence[bytes] = ()) -> Fields:
-    """With `names`, it may lack other fields. Raises WrongType. HOT"""
+    """With `names`, it may lack other fields. Raises WrongType."""
+    # hot path
     pending = draft.sum
     if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
         return pending.members  # type: ignore[return-value]  # by its role

@@ -30,7 +30,8 @@ def ended(state: bytes, dots: DotSource) -> bytes:
 
 
 def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
-    """So no owner shows afterwards what has expired by then, whatever its clock says. HOT"""
+    """So no owner shows afterwards what has expired by then, whatever its clock says."""
+    # hot path
     if versions.has_no_expiry(state):
         return state
     if has_expired(state, at_ms):
@@ -39,7 +40,8 @@ def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
 
 
 def mark(draft: Draft) -> None:
-    """Makes the key linearizable. Until then, its expiry was that of any other key. HOT"""
+    """Makes the key linearizable. Until then, its expiry was that of any other key."""
+    # hot path
     if not has_mark(record := draft.record):
         state = without_expired(record, draft.now_ms, draft.dots) if record else ended(b"", draft.dots)
         draft.record = versions.with_mark(state)

@@ -96,7 +96,8 @@ class StepWithReceipt(WideStep, kw_only=True):
         return [self.receipt_key, *self.step.parts()]
 
     def run(self, draft: Draft) -> bytes:
-        """Runs the first try on the key alone. Raises OutOfReach unless the draft has a place for the receipt. HOT"""
+        """Runs the first try on the key alone. Raises OutOfReach unless the draft has a place for the receipt."""
+        # hot path
         if draft.receipt is None or self.is_repeated or draft.bucket.prefix != self.prefix:
             raise OutOfReach(draft.bucket, self.receipt_key)
         before, draft.is_unbounded = draft.whole(), True

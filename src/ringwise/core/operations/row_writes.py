@@ -51,7 +51,8 @@ def write_rows(
     noun: str = "set",
     origin: int = 0,
 ) -> None:
-    """Writes a version for each of some members, and covers what is obsolete. Raises CollectionTooLarge. HOT"""
+    """Writes a version for each of some members, and covers what is obsolete. Raises CollectionTooLarge."""
+    # hot path
     record, pending = draft.written, draft.sum
     marks, old_marks = members.mark(members.cut) if members.cut or members.obsolete else ((), ())
     if (

@@ -17,7 +17,7 @@ from ringwise.core.operations.strings import delete
 
 
 def _members(draft: Draft) -> Members:
-    """HOT"""
+    # hot path
     record = draft.record
     is_indexed_set = type(record) is IndexedCollection and record.content_type == MEMBER
     if is_indexed_set and (members := Members.of_rows(record, draft.wall_ms)) is not None:  # type: ignore[arg-type]

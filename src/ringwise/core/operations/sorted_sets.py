@@ -62,7 +62,8 @@ def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payloa
 
 
 def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> float | None:
-    """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber. HOT"""
+    """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber."""
+    # hot path
     fields = fields_of(SORTED, draft, (member,))
     field, actor = fields.of(member), draft.dots.last_actor(draft.written)
     old = fields.score(member)

@@ -127,7 +127,8 @@ class _Ends:
 def stream_add(
     draft: Draft, bytes_max: int, creates: bool, ms: int, sequence: int, payload: bytes, trim: Trim | None
 ) -> tuple[Id, int] | None:
-    """Returns the id, and how many entries were removed; None if the key stays absent. HOT"""
+    """Returns the id, and how many entries were removed; None if the key stays absent."""
+    # hot path
     ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
     if not (creates or ends.stored.size or draft.sum):
         return None

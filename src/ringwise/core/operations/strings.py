@@ -43,7 +43,8 @@ def take(draft: Draft) -> bytes | None:
 def set_(
     draft: Draft, value: bytes, expiry_ms: int = 0, keeps_expiry: bool = False, returns_old: bool = False
 ) -> bytes | None:
-    """A SET within a step. Returns the old value if it `returns_old`. HOT"""
+    """A SET within a step. Returns the old value if it `returns_old`."""
+    # hot path
     old = draft.string() if returns_old else draft.visible() if keeps_expiry else None
     expiry_ms = old.expiry_ms if keeps_expiry and old else expiry_ms or draft.default_expiry_ms
     draft.record = draft.dots.put(draft.whole(), value, draft.stamp or draft.clock.issue(), expiry_ms)

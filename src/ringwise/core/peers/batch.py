@@ -71,7 +71,8 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
     indexes: Sequence[int] = LATER
 
     def begin(self, peers: Peers, topology: Topology, now_ms: float, reading: bool = False) -> None:
-        """Prepares the counting of answers. No operation comes after that. HOT"""
+        """Prepares the counting of answers. No operation comes after that."""
+        # hot path
         assert self.state is OPEN, "a batch is sent once"
         self.state = SENT
         self.id, self.epoch, self.started_ms = peers.next_id(), topology.epoch, now_ms
@@ -132,7 +133,8 @@ class BatchRequest(Struct, Request, Generic[B], eq=False):
         return [self.positions[at] if 0 <= at < len(self.positions) else -1 for at in places]
 
     def count_answer(self, peers: Peers, positions: Sequence[int]) -> Sequence[int]:
-        """The positions for which the peer answers for the first time. It answers for `positions`, or without any for all. HOT"""
+        """The positions for which the peer answers for the first time. It answers for `positions`, or without any for all."""
+        # hot path
         if not positions and self.missing is None:
             fresh = self.positions
         else:

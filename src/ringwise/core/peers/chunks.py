@@ -79,7 +79,8 @@ def decode_chunk(chunk: bytes) -> Chunk:
 
 
 def has_several_rows(chunk: bytes) -> bool:
-    """Looks only at the header of its first column, which is a msgpack array. HOT"""
+    """Looks only at the header of its first column, which is a msgpack array."""
+    # hot path
     return chunk[1] > 0x91
 
 

@@ -99,7 +99,8 @@ class Peers:
         return self._outstanding[peer].values()
 
     def post(self, link: Link, frame: bytes) -> None:
-        """Sends a frame at the end of this turn. HOT"""
+        """Sends a frame at the end of this turn."""
+        # hot path
         if not link.outbox:
             self._unsent.append(link)
         link.outbox.append(frame)
@@ -112,7 +113,8 @@ class Peers:
                 return
 
     def ask(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Sends a request, now or when the peer has room for it (B3). False if it cannot be sent: there will be no answer. HOT"""
+        """Sends a request, now or when the peer has room for it (B3). False if it cannot be sent: there will be no answer."""
+        # hot path
         link = self.links.get(peer)
         if link is None:
             return False
@@ -213,7 +215,8 @@ class Peers:
         self._background.pop((peer, request_id), None)
 
     def receive(self, link: Link, answer: Answer) -> None:
-        """Hands an answer to its request. Ignores one that is late, or came before. HOT"""
+        """Hands an answer to its request. Ignores one that is late, or came before."""
+        # hot path
         peer = link.peer
         if peer in self._outstanding:
             receiver = self._outstanding[peer].get(answer.id) or self._background.get((peer, answer.id))
@@ -224,7 +227,8 @@ class Peers:
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
-        """The peer has answered all of this request. HOT"""
+        """The peer has answered all of this request."""
+        # hot path
         if peer in self._outstanding:
             request = self._outstanding[peer].pop(request_id, None)
             if request is not None and self.now.now_ms - request.started_ms >= SLOW_ANSWER_MS:
@@ -318,7 +322,8 @@ class Peers:
         return peer == self.me or (peer in self.links and peer not in self.dead)
 
     def doubtful(self, members: Mapping[NodeId, object]) -> set[NodeId]:
-        """The members that are down, or get no more requests. HOT"""
+        """The members that are down, or get no more requests."""
+        # hot path
         doubtful = members.keys() - self.links
         doubtful.discard(self.me)
         if self._unavailable or self._queues:

@@ -36,7 +36,8 @@ class Tally(Struct, eq=False):
         self.positions = range(self.count)
 
     def add(self, node: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        """Counts the answer of a node for these positions. Returns those that have enough votes now. HOT"""
+        """Counts the answer of a node for these positions. Returns those that have enough votes now."""
+        # hot path
         if not (self.open and positions):
             return ()
         answers, replicas = self._answers, self._sets[positions[0]]

@@ -80,7 +80,8 @@ def _unpack_leaves(number: int) -> array[int]:
 
 
 def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes:
-    """Returns the packed leaves of an entry of a `BucketTree`, big-endian and without zeros in front. HOT"""
+    """Returns the packed leaves of an entry of a `BucketTree`, big-endian and without zeros in front."""
+    # hot path
     if hashes is None:
         return (root.to_bytes(8) + bytes(8 * sum(numbers))).lstrip(b"\0")
     if numbers is ALL_LEAVES:

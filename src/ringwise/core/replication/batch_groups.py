@@ -30,7 +30,8 @@ class BatchGroups(dict[int, int]):
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:
-        """The entry for a new batch, by what is known of the members now. HOT"""
+        """The entry for a new batch, by what is known of the members now."""
+        # hot path
         doubtful = self._peers.doubtful(self._topology.members)
         if self._epoch != self._topology.epoch or doubtful != self._doubtful:
             self._epoch, self._doubtful = self._topology.epoch, doubtful

@@ -89,7 +89,8 @@ class Receipts(NodeProtocol):
 
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
         """Returns False if the step gets no receipt, and was not sent. `send` forwards a step as it is.
-        A step has one already if its slot has moved away while it waited here. HOT"""
+        A step has one already if its slot has moved away while it waited here."""
+        # hot path
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
             return False
         if bucket.evicts or step.only_reads or step.name in _HARMLESS_TWICE:
@@ -112,7 +113,8 @@ class Receipts(NodeProtocol):
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """If a step goes further for the sake of key events, that must not cost its clients an outcome (R13). HOT"""
+        """If a step goes further for the sake of key events, that must not cost its clients an outcome (R13)."""
+        # hot path
         if step.decides or level.linearizable or sink.wants_receipt():
             return True
         return bucket.has_events and self._passes_nearer_owner(bucket.slot_of(key))

@@ -112,7 +112,8 @@ class Replica(NodeProtocol):
     # -- writes
 
     def write(self, link: Link, message: Write, indexed: Chunk | None = None) -> None:
-        """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited. HOT"""
+        """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited."""
+        # hot path
         self._shared.requests += 1
         chunk, size = indexed or decode_chunk(message.chunk), 0 if indexed else len(message.chunk)
         may_wait = size and (size >= LARGE_BYTES or self._large.waiting)
@@ -458,7 +459,8 @@ class Replica(NodeProtocol):
     # -- reads
 
     def read(self, link: Link, message: Read) -> None:
-        """Looks up keys, and answers with the records that differ from the asker's digests. HOT"""
+        """Looks up keys, and answers with the records that differ from the asker's digests."""
+        # hot path
         self._shared.requests += not message.background
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
         if message.row_keys and message.row_keys[0][:BUCKET_BYTES] not in self._live:

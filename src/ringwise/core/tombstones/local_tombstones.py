@@ -105,7 +105,7 @@ class LocalTombstones(NodeProtocol):
         since_ms, lag_ms = self._dead_since_ms, self._now.lag_ms(0)
 
         def is_dead(record: bytes) -> bool:
-            """HOT"""
+            # hot path
             at_ms = since_ms - lag_ms if lag_ms and is_linearizable(record) else since_ms  # R7: on the slowest clock
             try:
                 return versions.is_dead(record, at_ms)
@@ -175,7 +175,8 @@ class LocalTombstones(NodeProtocol):
             work(range(start, end), following)
 
     def _find(self, named: Sequence[DeadRecord]) -> Iterator[tuple[DeadRecord, int, bytes | None]]:
-        """Each with its slot, and with its record if that is in memory. HOT: `slot_of_row` is written out for most keys."""
+        """Each with its slot, and with its record if that is in memory."""
+        # hot path: `slot_of_row` is written out for most keys.
         row_keys = [each[0] for each in named]
         slots = [
             slot_of_row(row_key)
@@ -214,7 +215,8 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
-        """For each record that is the same here, and dead by this node's clock. The others have to be looked up. HOT"""
+        """For each record that is the same here, and dead by this node's clock. The others have to be looked up."""
+        # hot path
         live, since_ms, known = self._live, self._dead_since_ms, self._store.remains([each[0] for each in records])
         return [
             remains
@@ -228,7 +230,7 @@ class LocalTombstones(NodeProtocol):
         ]
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
-        """HOT"""
+        # hot path
         confirmed, live, is_dead = lookup.confirmed, self._live, self._judge()
         found = self._find([lookup.records[position] for position in positions])
         for position, ((row_key, digest, member), slot, record) in zip(positions, found, strict=True):
@@ -338,7 +340,8 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
-        """Drops those that need no read, and returns the others. HOT"""
+        """Drops those that need no read, and returns the others."""
+        # hot path
         known, owners, me = self._remains_of(records), self._topology.owners, self._peers.me
         found = {each[0]: remains for each, remains in zip(records, known, strict=True) if remains}
         for remains in found.values():

@@ -128,7 +128,8 @@ class TrackedKeys(NodeProtocol):
             self._end_session()
 
     def track(self, tracker: Tracker, bucket: Bucket, keys: Iterable[bytes]) -> None:
-        """Call it before the keys are read. HOT"""
+        """Call it before the keys are read."""
+        # hot path
         self._watches += 1
         wanted: defaultdict[NodeId, list[bytes]] = defaultdict(list)
         for key in keys:

@@ -150,7 +150,8 @@ class WatchedKeys(NodeProtocol):
     # -- changes
 
     def _note_stored(self, chunks: list[bytes]) -> None:
-        """At the end of a turn, before any reply that tells of these records. HOT"""
+        """At the end of a turn, before any reply that tells of these records."""
+        # hot path
         row_keys = {
             row_key: None for chunk in chunks for row_key in row_keys_in(chunk) if row_key[:BUCKET_BYTES] in self._live
         }

@@ -69,7 +69,8 @@ class UsedSet:
         self._with_expired: set[bytes] = set()  # These are row keys.
 
     def gather(self, intent_row: Row, keeps_changes: bool) -> None:
-        """A key that has expired needs a ballot even if it was only read, since a late holder may have extended it. HOT"""
+        """A key that has expired needs a ballot even if it was only read, since a late holder may have extended it."""
+        # hot path
         copies, bucket, groups = self._copies, self._copies.bucket, dict[bytes, Group]()
         for key, draft in paced(copies.drafts.items(), KEYS_AT_ONCE):
             slot, row_key, record = copies.rows[key]
@@ -103,7 +104,8 @@ class UsedSet:
         return intent
 
     def _has_expired(self, record: bytes) -> bool:
-        """Notes its next expiry. That of a linearizable key is a change like any other (R7). HOT"""
+        """Notes its next expiry. That of a linearizable key is a change like any other (R7)."""
+        # hot path
         if (life := lifetime(record)) is FOR_EVER or is_linearizable(record):
             return False
         first_ms, wall_ms = first_expiry_ms(life), self._copies.wall_ms

@@ -163,7 +163,8 @@ class Attempt:
         return FetchedCopies(self._shared, bucket, wall_ms)
 
     def part_at(self, holder: NodeId) -> Part | None:
-        """Returns this node's own part, if it is that holder. HOT"""
+        """Returns this node's own part, if it is that holder."""
+        # hot path
         if holder != self._me:
             return None
         if self.own is None:
@@ -194,7 +195,8 @@ class Attempt:
 
     def prepare(self, orders: Orders, written: dict[NodeId, bytes] | None, placement: Placement | None) -> Reports:
         """Sends the last items, and returns their replies. `written` has a key for each holder with changes. Without it,
-        the run is only checked. HOT"""
+        the run is only checked."""
+        # hot path
         first = {holder: order for holder, order in orders.items() if order.items or holder in (written or ())}
         if written:
             has_choice = self.has_lock and len(written) > 1
@@ -245,7 +247,8 @@ class Attempt:
         return self.name
 
     def commit(self, written: Collection[bytes]) -> None:
-        """The failure is UnknownOutcome, or else nothing was done. HOT"""
+        """The failure is UnknownOutcome, or else nothing was done."""
+        # hot path
         changed = {holder: report for holder, report in self._prepared.items() if report.has_changes}
         if self.terms.prefix not in self._shared.buckets.live:
             raise Flushed
@@ -322,7 +325,8 @@ class Attempt:
     # -- requests
 
     def _ask_all(self, orders: Orders) -> dict[NodeId, Report | Failure]:
-        """This node's own part works while the other orders are under way. HOT"""
+        """This node's own part works while the other orders are under way."""
+        # hot path
         replies = {holder: self._send(holder, order) for holder, order in orders.items() if holder != self._me}
         outcomes: dict[NodeId, Report | Failure] = {}
         if self._me in orders and (own := self.part_at(self._me)) is not None:

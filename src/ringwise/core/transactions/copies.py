@@ -45,7 +45,8 @@ class OwnCopies(Drafts):
         self._lag = stamp_at(shared.config.update_lag_ms)
 
     def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
-        """Waits for many keys together. It leaves the rest on the disk when it has loaded so many bytes. HOT"""
+        """Waits for many keys together. It leaves the rest on the disk when it has loaded so many bytes."""
+        # hot path
         bucket, find, rows, left = self.bucket, self._shared.store.find, self.rows, []
         for key in keys:
             if key not in rows:
@@ -76,7 +77,7 @@ class OwnCopies(Drafts):
         return sum(map(memory_size_of, records))
 
     def open(self, key: bytes, changes: bool) -> Draft:
-        """HOT"""
+        # hot path
         if (draft := self.drafts.get(key)) is None:
             draft = self.drafts[key] = self._new_draft(key)
         if changes and self.bucket.evicts and not self.rows[key][2] and draft.evicted_stamp is None:
@@ -84,12 +85,14 @@ class OwnCopies(Drafts):
         return draft
 
     def draft(self, key: bytes, changes: bool = False) -> Draft:
-        """A run is never undone in part, so only a pending sum needs a look. HOT"""
+        """A run is never undone in part, so only a pending sum needs a look."""
+        # hot path
         draft = self.open(key, changes)
         return draft if draft.sum is None else super().draft(key, changes)
 
     def _new_draft(self, key: bytes) -> Draft:
-        """R11: a plain SET that is under way counts as later, so the stamp lags behind the clock. HOT"""
+        """R11: a plain SET that is under way counts as later, so the stamp lags behind the clock."""
+        # hot path
         if key not in self.rows:
             try:
                 self.fetch((key,))

@@ -30,7 +30,7 @@ class Holders:
         self._chosen = {shared.peers.me}
 
     def of(self, key: bytes) -> NodeId:
-        """HOT"""
+        # hot path
         if (holder := self.by_slot.get(slot := self._bucket.slot_of(key))) is None:
             owners = self._topology.serving[slot]
             holder = self.by_slot[slot] = self._by_owners[owners] = self._by_owners.get(owners) or self._choose(slot)

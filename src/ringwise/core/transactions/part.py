@@ -87,7 +87,8 @@ class Part:
             self._announcement.begin()
 
     def serve(self, order: Order) -> Report:
-        """Raises a Failure. HOT"""
+        """Raises a Failure."""
+        # hot path
         report, at_length = Report(), self._shared.slices.run
         try:
             if order.kind == FETCH:
@@ -127,7 +128,7 @@ class Part:
         return copies
 
     def _run(self, order: Order) -> list[bytes]:
-        """HOT"""
+        # hot path
         copies, runner, replies, room = self.copies, self.runner, [], REPLIES_BYTES_MAX
         if self._voting is not None:
             raise Busy(ABORTED)
@@ -170,7 +171,7 @@ class Part:
     # -- the first phase
 
     def _prepare(self, voting: PartVoting, order: Order, report: Report) -> None:
-        """HOT"""
+        # hot path
         used, to_lock = self._used, []
         if self.bucket.has_events and self._announcement is None:
             raise Busy(ABORTED)

@@ -52,10 +52,11 @@ class Voter(NodeProtocol):
         self._deadlines = self._timers.watch(self.grips, self._config.request_timeout_ms, self._check)
 
     def unfit(self, groups: Sequence[BulkGroup], ballot: bytes) -> list[int]:
-        """Returns the positions of those that are in use here, or have other records. It may wait, and raise a Failure. HOT
+        """Returns the positions of those that are in use here, or have other records. It may wait, and raise a Failure.
 
         A new owner that still copies its slot has no records to compare. Its vote counts only with that of its partner (T4).
         """
+        # hot path
         if not self._acceptor.is_loaded:
             wait(self._acceptor.when_loaded)
         records = self._loader.records_of([(group.slot, row_key) for group in groups for row_key in group.row_keys])
@@ -72,7 +73,7 @@ class Voter(NodeProtocol):
         return self._topology.sets[self._topology.owner_set[slot]].filling == self._peers.me
 
     def _is_available(self, group: BulkGroup, ballot: bytes) -> bool:
-        """HOT"""
+        # hot path
         if group.name in self._reservations.open_groups:
             return group.intent is not None and self._acceptor.has_promised(group.name, ballot)
         return group.intent is None or (
@@ -80,7 +81,8 @@ class Voter(NodeProtocol):
         )
 
     def take(self, grip: Grip, groups: list[BulkGroup]) -> None:
-        """The groups must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision. HOT"""
+        """The groups must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision."""
+        # hot path
         acceptor, is_near = self._acceptor, grip.peer not in self._topology.distant
         grip.names.update({each.name: None for each in groups if each.intent is not None})
         for each in groups:
@@ -98,7 +100,7 @@ class Voter(NodeProtocol):
             self._acceptor.accept_all(grip, with_intents)
 
     def let_go(self, grip: Grip | None, message: UnlockGroups) -> None:
-        """HOT"""
+        # hot path
         acceptor, names = self._acceptor, message.names
         if (vote := acceptor.joint.by_ballot.get(message.ballot)) and not vote.groups.keys().isdisjoint(names):
             if message.is_settled and vote.is_accepted:
@@ -156,7 +158,7 @@ class Voter(NodeProtocol):
         self._acceptor.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads, message.is_synced)
 
     def _vote(self, holder: NodeId, message: LockGroups, only_reads: bool) -> StepVote:
-        """HOT"""
+        # hot path
         acceptor, ballot, groups = self._acceptor, message.ballot, message.groups
         unfit = self.unfit(groups, ballot)
         if self._store.failed and not only_reads:

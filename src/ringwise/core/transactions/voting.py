@@ -200,10 +200,11 @@ class PartVoting:
             del acceptor.checks[self]
 
     def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
-        """A voter may have compared its records just before it got the write of a step that has ended since. HOT
+        """A voter may have compared its records just before it got the write of a step that has ended since.
 
         `last` has the settled ballots of the groups that were only read, from before the voters were asked.
         """
+        # hot path
         acceptor, grip = self._acceptor, frame.grip
         if self._voter.unfit(frame.sent, grip.ballot):
             raise Conflict

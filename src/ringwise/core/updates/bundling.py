@@ -59,7 +59,8 @@ class Bundling(NodeProtocol):
         return first != self._peers.me and first not in self._topology.slow
 
     def takes(self, name: bytes, row_key: bytes, waiting: Waiting, bucket: Bucket) -> bool:
-        """Of a step on one of the `names`. HOT"""
+        """Of a step on one of the `names`."""
+        # hot path
         step = waiting.step
         if not (step.is_brief and step.name == COMMANDS and waiting.level in (RAISED_QUORUM, QUORUM, STRONG)):
             return False

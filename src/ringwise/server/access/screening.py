@@ -43,7 +43,8 @@ def screen(client: Client, table: Table, line: Request) -> None:
 
 
 def passes(client: Client, command: Row, line: Request) -> bool:
-    """Whether `screen` would have nothing to do for this update of the selected bucket. HOT"""
+    """Whether `screen` would have nothing to do for this update of the selected bucket."""
+    # hot path
     tracker, bucket = client.tracker, client.node.bucket
     if (
         tracker is not None
@@ -79,7 +80,8 @@ def discarded(failure: Failure) -> Failure:
 
 
 def check(client: Client, table: Table, line: Request, node: Node, context: str) -> None:
-    """`node` has the bucket in which the line would run. Raises NotAllowed, or as `check_room` does. HOT"""
+    """`node` has the bucket in which the line would run. Raises NotAllowed, or as `check_room` does."""
+    # hot path
     command, line = table.innermost(line)
     if command is None or not command.accepts(len(line)):  # which will be its error
         return

@@ -38,7 +38,8 @@ def run_script(
     is_read_only: bool,
     function: bytes | None = None,
 ) -> Value:
-    """`flags`: None for a script that declares none. HOT"""
+    """`flags`: None for a script that declares none."""
+    # hot path
     if not 0 <= key_count <= len(arguments):
         raise CommandError(
             f"ERR Number of keys can't be {'negative' if key_count < 0 else 'greater than number of args'}"

@@ -60,7 +60,8 @@ class Patience:
         self.is_waiting = False
 
     def has_given_up(self, began_ms: float) -> bool:
-        """Returns whether a write that has begun at this time is abandoned. HOT"""
+        """Returns whether a write that has begun at this time is abandoned."""
+        # hot path
         now = self._now
         if self.is_waiting or (now.now_ms - began_ms > self._limit_ms and self._has_waited_long(began_ms)):
             self.has_left |= self._has_closed()

@@ -73,7 +73,8 @@ class Tracker:
             self._prepare(*each)
 
     def before(self, node: Node, command: Row, line: Request) -> None:
-        """The command is about to run, outside a transaction. HOT"""
+        """The command is about to run, outside a transaction."""
+        # hot path
         self.has_tracked_last = not self.is_broadcast and self.is_asked == self.is_opt_in
         self._prepare(node, command, line)
 

@@ -44,7 +44,8 @@ class Waves:
         self._lines: dict[int, deque[tuple[Batch, int] | Start]] = {role: deque() for role in _AWAITED}
 
     def must_wait(self, role: int, batches: Reversible[Batch], batch: Batch, index: int) -> bool:
-        """Returns whether a command in this slot has to. `batches` are those of its connection. HOT"""
+        """Returns whether a command in this slot has to. `batches` are those of its connection."""
+        # hot path
         if batch is self._seen[0]:
             self._note(batch, self._seen[1], index)
         else:

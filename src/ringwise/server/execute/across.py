@@ -63,7 +63,8 @@ class _Member:
     """A step, as one of a batch."""
 
     def __init__(self, view: PlanView, step: Lines) -> None:
-        """It may pause. HOT"""
+        """It may pause."""
+        # hot path
         self.view, self.step, self.result, table = view, step, Future(), view.call.table
         self.lines = [planned(view, table, line) for line in paced_if_many(step.lines)]
         self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known

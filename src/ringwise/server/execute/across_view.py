@@ -52,7 +52,7 @@ Planned: TypeAlias = tuple[Request, Function | None, Sequence[bytes], bool]
 
 
 def planned(view: View, table: CommandTable, line: Request) -> Planned:
-    """HOT"""
+    # hot path
     command = table.innermost(line)[0]
     if command is None or not isinstance(function := command.handler, Function):
         return line, None, (), False
@@ -96,7 +96,8 @@ class AcrossView(GroupView, kw_only=True):
             _or_abort(self.used.prefetch, likely, False)
 
     def run_lines(self, lines: Sequence[Planned], watched: dict[bytes, bytes], protocol: int) -> Result:
-        """The replies of other holders are complete only when the run is prepared. HOT"""
+        """The replies of other holders are complete only when the run is prepared."""
+        # hot path
         result, room = Result(self._fingerprints(watched) if watched else {}, [], []), REPLIES_BYTES_MAX
         replies, used, check = result.replies, self.used, self.node.slices.check
         for line, function, keys, writes in lines if result.fingerprints == watched else ():
@@ -157,7 +158,7 @@ class AcrossView(GroupView, kw_only=True):
         return self._found_before_time is not None and not self._found_before_time.issuperset(self.used.written)
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
-        """HOT"""
+        # hot path
         self.arguments, self.protocol = line, protocol
         _, _, keys, writes = planned(self, self.table, line)
         if self._only_key is not None and function is not None:

@@ -27,7 +27,8 @@ def reads_here(node: Node, level: Level) -> bool:
 
 
 def read_as_step(node: Node, key: bytes, level: Level, sink: Sink, index: int, may_repeat: bool = True) -> None:
-    """The sink gets `found`. HOT"""
+    """The sink gets `found`."""
+    # hot path
     node.run(key, READ, level, _Reader(node, key, level, sink, node.now.wall_ms, may_repeat), index)
 
 
@@ -46,7 +47,7 @@ class _Reader(Struct, Sink, eq=False):
         self.sink.fallback_counted(index)
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
-        """HOT"""
+        # hot path
         if before is not after and is_outline(after) and self.sink.need() == OWN_COPY:  # another owner has run the step
             self.sink.failed(index, NotHere())
         elif (wall_ms := self.node.now.wall_ms) <= self.began_ms:

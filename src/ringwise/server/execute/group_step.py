@@ -127,7 +127,8 @@ class GroupView(View):
         return len(self.task.lines) == 1 and self.arguments is self.task.lines[0]
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
-        """Returns the reply to a command. HOT"""
+        """Returns the reply to a command."""
+        # hot path
         self.arguments, self.protocol = line, protocol
         values = None
         if function is not None and function.chooses_level:
@@ -165,7 +166,7 @@ class GroupView(View):
     def apply(
         self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
-        """HOT"""
+        # hot path
         draft = self.drafts.draft(key, True)
         before = draft.written
         result = (
@@ -240,7 +241,8 @@ class GroupStep(WideStep):
 
     @property
     def decides(self) -> bool:
-        """Of very many lines, it looks only at the names. HOT"""
+        """Of very many lines, it looks only at the names."""
+        # hot path
         task, lines = self.task, self.task.lines
         if task.only_reads or task.watched or task.is_several:
             return bool(lines) and not task.only_reads

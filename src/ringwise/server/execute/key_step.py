@@ -44,14 +44,15 @@ class KeyView(View):
     def apply(
         self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
-        """HOT"""
+        # hot path
         if self.bucket.rules.ttl_s:
             return self.draft.apply(operation, *given, **named)
         return operation(self.draft, *given, **named)
 
 
 def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
-    """Runs the command of the view, whatever its shape. `values`: its arguments, if they are parsed already. HOT"""
+    """Runs the command of the view, whatever its shape. `values`: its arguments, if they are parsed already."""
+    # hot path
     if function is None:  # it comes from a later version
         return error(unknown_command(view.arguments))
     try:
@@ -101,7 +102,7 @@ class KeyStep(Step):
         return self._arguments[1:]
 
     def run(self, draft: Draft) -> bytes:
-        """HOT"""
+        # hot path
         sent = self.sent
         now_ms = draft.now_ms if draft.now_ms > sent.now_ms else sent.now_ms  # by neither clock does a lock end early
         view = KeyView(

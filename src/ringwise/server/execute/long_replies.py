@@ -58,7 +58,7 @@ def array_reply(header: bytes, count: int, elements: Iterable[bytes], stored_byt
 
 
 def _piece(elements: Iterator[bytes], first: bytes = b"") -> bytes:
-    """HOT"""
+    # hot path
     parts, size = [first], len(first)
     for each in islice(elements, PIECE_ELEMENTS):
         parts.append(each)

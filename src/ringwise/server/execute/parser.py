@@ -160,7 +160,8 @@ class Options:
 
     @classmethod
     def read(cls, view: View | Call, values: list[Any], at: int, is_last: bool = True) -> None:
-        """Unless they are last, the options end before the first unknown word. HOT"""
+        """Unless they are last, the options end before the first unknown word."""
+        # hot path
         options, end, size = cls(), at, len(values)
         said: dict[str, bytes] = {}
         while end < size and (known := cls._words.get(word := values[end].upper())):
@@ -210,7 +211,8 @@ class Parser:
         self._defaults = None if Parameter.empty in defaults else defaults
 
     def parse(self, view: View) -> Sequence[Any]:
-        """Raises a Failure. The table has checked the number of arguments. HOT"""
+        """Raises a Failure. The table has checked the number of arguments."""
+        # hot path
         values: list[Any] = view.arguments[1:]
         for at, convert in self._converters:
             values[at] = convert(view, values[at])

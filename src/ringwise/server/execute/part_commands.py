@@ -96,7 +96,8 @@ class ItemView(GroupView):
         )
 
     def read(self, key: bytes) -> bytes:
-        """R7: the clock of the coordinator may be ahead. HOT"""
+        """R7: the clock of the coordinator may be ahead."""
+        # hot path
         record = super().read(key)
         is_marked = self.drafts.is_linearizable and is_linearizable(record)
         return versions.with_agreed_expiry(record, self.now_ms) if is_marked else record

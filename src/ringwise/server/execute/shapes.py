@@ -123,7 +123,7 @@ def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[
 
 
 def _encoded_reply(view: PlanView, function: Function, values: Sequence[Any]) -> bytes | Pieces:
-    """HOT"""
+    # hot path
     reply = function.body(view, *values)
     return reply if type(reply) is Pieces else encode(reply, view.protocol)
 
@@ -183,7 +183,7 @@ class StepFunction(Function):
     splits: Members | None = None
 
     def __call__(self, call: Call) -> None:
-        """HOT"""
+        # hot path
         node, line = call.node, call.arguments
         wall_ms = node.now.wall_ms
         view = View(node, line, call.client.protocol, node.bucket, wall_ms, wall_ms, NO_RECORDS)
@@ -346,7 +346,9 @@ def _across(view: PlanView, copies: bool = False) -> Value:
 
 
 class Deletion(PlanFunction):
-    """DEL of one key needs no plan: its call is the sink of the operation. HOT"""
+    """DEL of one key needs no plan: its call is the sink of the operation."""
+
+    # hot path
 
     def __call__(self, call: Call) -> None:
         if len(call.arguments) == 2 and can_be(call, call.arguments[1]):

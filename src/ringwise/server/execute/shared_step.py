@@ -49,7 +49,7 @@ class SharedStep(Sink):
         self.count = len(self._lines)
 
     def _add(self, line: Request) -> bool:
-        """HOT"""
+        # hot path
         client, command = self._client, self._table.find(line[0])
         if (
             command is None
@@ -146,7 +146,8 @@ class SharedStep(Sink):
 
 
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
-    """If the command behind that at `start` would have to wait for it. HOT"""
+    """If the command behind that at `start` would have to wait for it."""
+    # hot path
     node, first, second = client.node, requests[start], requests[start + 1]
     if len(first) < 2 or len(second) < 2:
         return None

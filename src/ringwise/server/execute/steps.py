@@ -60,7 +60,8 @@ def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:
 
 
 def level_to_write(node: Node, key: bytes, level: Level) -> Level:
-    """For a script on the group of this key, whose client asks for `level`. HOT"""
+    """For a script on the group of this key, whose client asks for `level`."""
+    # hot path
     if node.bucket.rules.conditions == "ordered" or level.linearizable:
         return level
     if level is QUORUM:

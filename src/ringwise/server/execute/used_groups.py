@@ -103,7 +103,8 @@ class UsedGroups:
         self.until_ms = view.node.now.now_ms + RUN_TIMEOUTS * view.node.config.request_timeout_ms
 
     def prefetch(self, keys: Collection[bytes], with_copies: bool = True) -> None:
-        """To wait for them one by one would be slow. HOT"""
+        """To wait for them one by one would be slow."""
+        # hot path
         attempt, records, by_holder = self._attempt, self.copies.records, defaultdict[NodeId, list[bytes]](list)
         for key in paced_if_many(keys):
             if key not in records:
@@ -119,7 +120,8 @@ class UsedGroups:
                 records[key] = indexed_if_large(record)
 
     def place_of(self, keys: Sequence[bytes], writes: bool) -> ItemView | _Distant:
-        """Notes the use of some keys of one group. Returns the view of this node's part, if that has them. HOT"""
+        """Notes the use of some keys of one group. Returns the view of this node's part, if that has them."""
+        # hot path
         key, groups = keys[0], self.groups
         name, holder = self._group_of(key), self._attempt.holder_of(key)
         if writes:
@@ -157,7 +159,8 @@ class UsedGroups:
         return replies
 
     def send_later(self, group: _Distant, item: Item, replies: list[bytes]) -> None:
-        """Adds a place for its reply, which is filled when the run is prepared, or before. HOT"""
+        """Adds a place for its reply, which is filled when the run is prepared, or before."""
+        # hot path
         group.is_on_copies = False
         group.unsent.append(_Unsent(item, 0, replies, len(replies)))
         replies.append(b"")
@@ -220,7 +223,8 @@ class UsedGroups:
         return self._attempt.ask(orders)
 
     def _orders(self, groups: Collection[_Distant], is_last: bool = False) -> Orders:
-        """The last ones name all keys that were used. HOT"""
+        """The last ones name all keys that were used."""
+        # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):
             order, key = orders[group.holder], next(iter(group.keys))
@@ -232,7 +236,7 @@ class UsedGroups:
         return orders
 
     def _take_replies(self, groups: Collection[_Distant], reports: Reports) -> None:
-        """HOT"""
+        # hot path
         replies = {holder: iter(report.replies) for holder, report in reports.items()}
         for group in paced_if_many(groups):
             unsent, group.unsent = group.unsent, []
@@ -244,7 +248,7 @@ class UsedGroups:
                     raise Diverged
 
     def prepare(self, placement: Placement | None, keeps_changes: bool) -> None:
-        """HOT"""
+        # hot path
         orders = self._orders(groups := self._distant.values(), is_last=True)
         if self._attempt.own is not None:
             orders[self._node.id] = Order()

@@ -36,7 +36,8 @@ class ScriptCalls:
         self.has_written = False  # or has tried to
 
     def run(self, line: Request, protocol: int) -> bytes:
-        """Returns the encoded reply. HOT"""
+        """Returns the encoded reply."""
+        # hot path
         view = self._view
         command = view.table.find(line[0])
         if command is None:

@@ -32,7 +32,8 @@ _WITHOUT_KEYS = frozenset(("time", "publish", "spublish", "ping", "echo"))
 
 
 def uses_only_named_keys(table: CommandTable, text: bytes) -> bool:
-    """For a text that compiles. False may also mean that it is too long or too intricate to tell. HOT"""
+    """For a text that compiles. False may also mean that it is too long or too intricate to tell."""
+    # hot path
     return len(text) <= TEXT_BYTES_MAX and _has_the_form(table, text)
 
 

@@ -56,7 +56,8 @@ class ScriptFunction(Function):
     )  # as `resolve`, but it compiles nothing
 
     def __call__(self, call: Call) -> None:
-        """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no fiber here. HOT"""
+        """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no fiber here."""
+        # hot path
         node, line = call.node, call.arguments
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
             line, key = [line[0], text, *line[2:]], line[3]
@@ -77,7 +78,8 @@ class ScriptFunction(Function):
         return None if line is None or scripts.has_published(line[1]) else line
 
     def with_text(self, client: Client, line: Request) -> Request:
-        """Returns the line for the node that runs the script. It may ask the other members, and raise a Failure. HOT"""
+        """Returns the line for the node that runs the script. It may ask the other members, and raise a Failure."""
+        # hot path
         scripts = client.node.scripts
         if self.by_digest and scripts.get(digest := line[1].lower()) is None and len(digest) == DIGEST_BYTES:
             wait(partial(scripts.fetch, [digest]))
@@ -85,7 +87,7 @@ class ScriptFunction(Function):
         return self.resolve(client, line)
 
     def _run(self, view: PlanView, call: Call) -> Value:
-        """HOT"""
+        # hot path
         scripts = view.node.scripts
         line = _held_back_if_long(view, partial(self.with_text, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:

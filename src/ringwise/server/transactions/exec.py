@@ -69,7 +69,8 @@ class Transaction(ReplySink):
         return Encoded(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
 
     def _complete(self, positions: Sequence[int], known: Known) -> None:
-        """Takes the replies of a transaction, and runs its other commands one after another. HOT"""
+        """Takes the replies of a transaction, and runs its other commands one after another."""
+        # hot path
         for number, at in enumerate(positions):
             if type(reply := known.get(number)) is bytes:
                 self._keep(at, reply)

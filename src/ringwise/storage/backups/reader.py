@@ -200,7 +200,8 @@ class BackupReader:
 
 
 def _needs_no_merge(found: list[_Copy]) -> bool:
-    """Whether all are the same ordinary record, for which it does not matter which nodes have it. HOT"""
+    """Whether all are the same ordinary record, for which it does not matter which nodes have it."""
+    # hot path
     _, _, row_key, _, first = found[0]
     for _, _, _, node, record in found:
         if node in (_LATE, _PENDING) or type(record) is not bytes or record != first:

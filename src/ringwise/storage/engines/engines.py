@@ -137,7 +137,7 @@ class Engines:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """HOT"""
+        # hot path
         lsm = self.lsm
         if lsm.sizes.has_large and lsm.sizes.may_be_large(key):  # both engines read a record before they tell its size
             return None

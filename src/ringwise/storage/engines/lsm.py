@@ -183,7 +183,7 @@ class LsmEngine:
         return []
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
-        """HOT: `_reading` is written out."""
+        # hot path: `_reading` is written out.
         try:
             with self._lock, self._page_cache.in_worker(len(keys)):
                 records = [record or b"" for record in self._db.get(list(keys)) or []]
@@ -193,7 +193,8 @@ class LsmEngine:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """HOT. It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
+        """It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
+        # hot path
         try:
             if not self._page_cache.is_warm:
                 if not self._db.key_may_exist(key):  # with `fetch`, rocksdict leaks memory for each absent key

@@ -111,7 +111,8 @@ class ColdReads:
 
     def read_now(self, slot: int, row_key: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
         """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too.
-        `known`: as in `Store.find`. HOT"""
+        `known`: as in `Store.find`."""
+        # hot path
         if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
         if row_key in self._missed:

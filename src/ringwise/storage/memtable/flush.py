@@ -218,7 +218,7 @@ class Flush:
 
 
 def _greatest_stamp(pairs: Pairs) -> int:
-    """HOT: those of plain records are compared as bytes."""
+    # hot path: those of plain records are compared as bytes.
     records = list(map(_record_in, pairs))
     return greatest_stamp(records) if are_plain(records) else max(map(max_stamp, records))
 

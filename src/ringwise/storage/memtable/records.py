@@ -119,7 +119,8 @@ class Records:
         self._aside = summaries.aside
 
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
-        """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
+        """The record; b"" if there is surely none; None if only the disk can tell (`load`)."""
+        # hot path
         if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
             bucket.use(slot, row_key)
         record = self.tables[slot].get(row_key)
@@ -132,7 +133,8 @@ class Records:
         return record
 
     def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
-        """Set the record. The caller appends it in the same turn, and has `base` from `find`. HOT."""
+        """Set the record. The caller appends it in the same turn, and has `base` from `find`."""
+        # hot path
         table = self.tables[slot]
         before = table.get(row_key)
         if before is None:
@@ -153,7 +155,8 @@ class Records:
             bucket.put(slot, row_key, record)
 
     def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
-        """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
+        """`find` for background work on many keys: it keeps none from being evicted, and asks no engine."""
+        # hot path
         tables = self.tables
         if self._frozen or self._lost or self._dropped.slots or self._memory_buckets or not self._has_older:
             return list(map(self._peek, slots, row_keys))
@@ -171,7 +174,8 @@ class Records:
         return list(map(self._summaries.remains.by_row.get, row_keys))
 
     def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
-        """`put` of no record in the place of each `present` one. The rows are of one incarnation. HOT"""
+        """`put` of no record in the place of each `present` one. The rows are of one incarnation."""
+        # hot path
         tables, nothing = self.tables, [b""] * len(row_keys)
         for slot, row_key in zip(slots, row_keys, strict=True):
             tables[slot][row_key] = b""
@@ -184,7 +188,8 @@ class Records:
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
         """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
-        from the present state is applied. Returns the positions of the others. HOT: `find` and `put` for a frame, in one loop."""
+        from the present state is applied. Returns the positions of the others."""
+        # hot path: `find` and `put` for a frame, in one loop.
         tables = self.tables
         before: list[bytes] = []
         others: list[int] = []
@@ -216,7 +221,8 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """For the summaries. A state that they need not see is freed at once, while the processor's cache still has it. HOT"""
+        """For the summaries. A state that they need not see is freed at once, while the processor's cache still has it."""
+        # hot path
         if self._aside:
             is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
             if True not in is_new:
@@ -231,7 +237,8 @@ class Records:
     def _change(
         self, slot: int, row_key: bytes, listed: bytes, base: bytes, record: bytes
     ) -> tuple[bytes, bytes] | None:
-        """The records before and after a row whose base is not in the memtable; None if it has to be merged. HOT"""
+        """The records before and after a row whose base is not in the memtable; None if it has to be merged."""
+        # hot path
         found = self._find_older(slot, row_key) if listed is _UNLISTED else listed
         if found is None and (found := self._reads.read_now(slot, row_key, len(base) > CHECKSUM_BYTES)) is None:
             return None
@@ -412,7 +419,8 @@ class Records:
                 del self._complete_in[next(iter(self._complete_in))]
 
     def _put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts the records whose keys are surely absent. Returns the positions of the others. HOT"""
+        """Puts the records whose keys are surely absent. Returns the positions of the others."""
+        # hot path
         complete, complete_in = self._complete, self._complete_in
         tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
         cached = self._cache.peek_many(slots, row_keys)

@@ -21,7 +21,7 @@ class PageCache:
         self._lock = Lock()
 
     def get(self, key: bytes) -> Page | None:
-        """HOT"""
+        # hot path
         if key not in self._pages:
             return None
         with self._lock:

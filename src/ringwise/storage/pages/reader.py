@@ -96,7 +96,7 @@ class StoredSnapshot(Snapshot):
         return self.key
 
     def load(self, reference: Reference) -> Page:
-        """HOT"""
+        # hot path
         key, cache = self.prefix + reference[:NUMBER_BYTES], self.reader.cache
         page = cache.get(key)
         if page is None:
@@ -105,7 +105,8 @@ class StoredSnapshot(Snapshot):
 
     def load_to_change(self, reference: Reference) -> Page:
         """A copy will replace the page, so the cache need not keep it. But a page that needed the disk is cached, because
-        the change may run again after that wait. HOT"""
+        the change may run again after that wait."""
+        # hot path
         key = self.prefix + reference[:NUMBER_BYTES]
         if (page := self.reader.cache.get(key)) is None:
             row = self.reader.row_now(key)
@@ -158,7 +159,7 @@ class StoredSnapshot(Snapshot):
                     waiting.append(page)
 
     def _read(self, key: bytes, reference: Reference, row: bytes | None = None) -> Page:
-        """HOT"""
+        # hot path
         page = decode_page(self._read_encoded(key, reference, row))
         page.hash = hash_of(reference)
         return page
@@ -216,13 +217,15 @@ class PageReader:
                 self._threads_in_turn.remove(get_ident())
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
-        """As `decoded`, but a lost record reads as damaged. HOT"""
+        """As `decoded`, but a lost record reads as damaged."""
+        # hot path
         if self.lost and key in self.lost:
             return LOST
         return self.decoded(key, stored) if is_head(stored) else stored
 
     def decoded(self, key: bytes, stored: bytes) -> bytes:
-        """The collection, for the row of an intact head. Any other row is returned as it is. HOT"""
+        """The collection, for the row of an intact head. Any other row is returned as it is."""
+        # hot path
         if is_head(stored) and is_intact(stored):
             return decode_head(stored, partial(self.snapshot, key))
         return stored
@@ -239,7 +242,8 @@ class PageReader:
         return snapshot
 
     def row_now(self, key: bytes) -> bytes | None:
-        """As `Engine.get_now`. HOT"""
+        """As `Engine.get_now`."""
+        # hot path
         return self._engine.get_now(key) if key not in self.unfinished and get_ident() == self.loop_thread else None
 
     def row(self, key: bytes) -> bytes:

@@ -141,7 +141,8 @@ class FrozenBucket:
             self._kept[slot] = self._numbers[entry], hashes and hashes[:], self._roots[entry], self._counts[entry]
 
     def to_flush(self, slot: int) -> tuple[bytes, int, int]:
-        """Returns the encoded leaves, the root and the counts of a slot. It frees the entry of one that has become empty. HOT"""
+        """Returns the encoded leaves, the root and the counts of a slot. It frees the entry of one that has become empty."""
+        # hot path
         if slot in self._kept:
             numbers, hashes, root, counts = self._kept[slot]
             return encode_leaves(numbers, hashes, root), root, counts

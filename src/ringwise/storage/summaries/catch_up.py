@@ -94,7 +94,8 @@ class ReplayedRows:
             self._worker.submit(partial(self._compare, tables), partial(self._apply, self._jobs[-1]))
 
     def _compare(self, tables: list[tuple[int, Table]]) -> _Result:
-        """In a worker. HOT: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out."""
+        """In a worker."""
+        # hot path: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out.
         result, hashed = _Result({}, [], set(), {}), xxh3_64_intdigest
         groups: dict[tuple[int, bytes], list[tuple[bytes, bytes]]] = defaultdict(list)
         for slot, table in tables:

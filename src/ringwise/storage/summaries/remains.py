@@ -27,7 +27,8 @@ ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
 def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
-    """None if the record is not dead by then, or is that of a linearizable key or a large collection. HOT"""
+    """None if the record is not dead by then, or is that of a linearizable key or a large collection."""
+    # hot path
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
         return None
     if is_linearizable(record):
@@ -59,7 +60,7 @@ class KnownRemains:
         return self._remains_bytes + self._gone_bytes
 
     def add(self, rows: Iterable[tuple[bytes, Remains]]) -> None:
-        """HOT"""
+        # hot path
         by_row = self.by_row
         for row_key, remains in rows:
             if row_key not in by_row:

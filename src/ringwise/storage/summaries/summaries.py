@@ -275,7 +275,8 @@ class Summaries:
             self._fold(maxsize)
 
     def _put_aside(self) -> None:
-        """Takes the changes of unsettled rows out of the journal. HOT"""
+        """Takes the changes of unsettled rows out of the journal."""
+        # hot path
         aside, rows = self.aside, self._unsettled
         if (
             not rows
@@ -297,7 +298,7 @@ class Summaries:
                 column.append(value)
 
     def _fold(self, limit: int) -> bool:
-        """HOT: `key_of`, `SlotSummary.of` and `add_terms` are written out."""
+        # hot path: `key_of`, `SlotSummary.of` and `add_terms` are written out.
         columns = self._journal
         unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None

@@ -89,7 +89,8 @@ def covering(versions: Collection[Sibling]) -> Covered:
 
 
 def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
-    """A write of new versions, whose dots are in ascending order, in the place of some. HOT"""
+    """A write of new versions, whose dots are in ascending order, in the place of some."""
+    # hot path
     names, covered = [], []
     for each in replaced:
         covered.append((each.actor, each.counter))
@@ -118,7 +119,8 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
     """The state after a row of a chunk (`collection_sync.as_sent`), if that is a delta which was made from this state, and
-    leaves nothing that could hide a write (V5). HOT"""
+    leaves nothing that could hide a write (V5)."""
+    # hot path
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
         return None
     if (progress := state.progress).cloud or progress.missing:  # the replica asks for what it lacks
@@ -143,7 +145,8 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """The join of a state and a delta; None if it has no members, or too many other versions. HOT"""
+    """The join of a state and a delta; None if it has no members, or too many other versions."""
+    # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
         return after
     role, before = state.content_type, state.progress
@@ -211,7 +214,8 @@ def _bodies_after(
 
 def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
     """`with_delta` for what most commands write: the next few versions of their actors, each about one member, which cover only
-    versions that the state has of these members. None for any other delta. HOT"""
+    versions that the state has of these members. None for any other delta."""
+    # hot path
     covered, before, rows = delta.covered, state.progress, state.rows
     if before.cloud or before.missing or delta.overwritten or delta.repeated or len(covered) > FEW:
         return None
@@ -274,7 +278,8 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
-    """For a delta whose changes are the next ones of their actors, and cover only what the state has seen. Most are. HOT"""
+    """For a delta whose changes are the next ones of their actors, and cover only what the state has seen. Most are."""
+    # hot path
     if before.cloud or before.missing or delta.repeated or not delta.siblings:
         return None
     seen = before.vector
@@ -314,7 +319,8 @@ def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
 
 
 def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
-    """The versions of a member after a change. Those that go are added to `removed`. HOT"""
+    """The versions of a member after a change. Those that go are added to `removed`."""
+    # hot path
     left = [*new]
     for each in mine:
         if (each.actor, each.counter) in covered:
@@ -329,7 +335,8 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
 def _rows_after(
     state: IndexedCollection, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
 ) -> tuple[Rows, _Changed]:
-    """It first assumes that the change covers all versions of its members, as most do, and then puts the others back. HOT"""
+    """It first assumes that the change covers all versions of its members, as most do, and then puts the others back."""
+    # hot path
     by_name: dict[bytes, Row] = dict.fromkeys(names, ())
     for each in new:
         name = name_of(each)
@@ -351,7 +358,7 @@ def _rows_after(
 
 
 def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
-    """HOT"""
+    # hot path
     removed = state.removed
     stamps: dict[bytes, bytes | None] = {}
     for name, before, after in changed:
@@ -362,7 +369,8 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
 
 
 def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) -> Tree | None:
-    """The derived tree of the next state. It completes the totals of that. HOT"""
+    """The derived tree of the next state. It completes the totals of that."""
+    # hot path
     index, derivation = state.derived, DERIVATIONS[state.content_type]
     if state.kind is SORTED:
         if totals.size <= UNSORTED_BYTES_MAX and (index is None or state.unread_changes > UNREAD_CHANGES_MAX):

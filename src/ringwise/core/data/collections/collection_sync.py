@@ -268,7 +268,8 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
-    """The record, so that `as_sent` needs no page of it: the end of a turn is too late to raise PageUnreadable. HOT"""
+    """The record, so that `as_sent` needs no page of it: the end of a turn is too late to raise PageUnreadable."""
+    # hot path
     if type(record) is not IndexedCollection:
         return record.encoded() if type(record) is records.LargeRegister else record
     if (last := record.revisions.last) is not None and last.base == base:

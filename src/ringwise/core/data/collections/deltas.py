@@ -39,13 +39,14 @@ _FIRST_FORM_DOTS_MAX = 2_000_000  # more than its largest collection had members
 
 
 def encode_delta(delta: Delta) -> bytes:
-    """HOT"""
+    # hot path
     body = _FORM + records.pack(delta)
     return xxh3_64_digest(body) + body
 
 
 def decode_delta(record: bytes) -> Delta:
-    """Raises RecordDamaged. HOT"""
+    """Raises RecordDamaged."""
+    # hot path
     if xxh3_64_digest(record[_BODY]) != record[CHECKSUM]:
         raise RecordDamaged("its checksum does not match")
     return _decode(record[_CONTENT])
@@ -133,7 +134,8 @@ class Revisions(msgspec.Struct, gc=False):
     _size_max: int = 0  # beyond it, the first ones are dropped
 
     def and_then(self, revision: Revision, versions_size: int) -> Revisions:
-        """These revisions and one more, of a collection of this size. HOT"""
+        """These revisions and one more, of a collection of this size."""
+        # hot path
         revisions, size = self._all, self.size + len(revision.delta) + REVISION_BYTES
         if size > self._size_max or len(revisions) != self._end:  # or another state has continued the list
             return _latest([*revisions[: self._end], revision], size, versions_size)

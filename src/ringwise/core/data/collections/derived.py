@@ -34,7 +34,8 @@ class Derivation(NamedTuple):
         return self.tree.of_sorted(*columns_of(filter(None, entries)), snapshot)
 
     def changes(self, changed: Iterable[tuple[bytes, Row, Row]]) -> dict[bytes, bytes | None]:
-        """For `Tree.with_entries`, from members with their versions before and after. HOT"""
+        """For `Tree.with_entries`, from members with their versions before and after."""
+        # hot path
         entries: dict[bytes, bytes | None] = {}
         entry_of = self.entry_of
         for name, before, after in changed:

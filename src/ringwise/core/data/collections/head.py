@@ -115,13 +115,14 @@ def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | N
 
 
 def is_head(stored: bytes) -> bool:
-    """HOT"""
+    # hot path
     form = stored[FORM_AT] if len(stored) > FORM_AT else 0
     return form == HEAD or (form == REGISTER and is_head(records.state_of(stored)))
 
 
 def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]], Snapshot]) -> bytes:
-    """The record as the store keeps it, for a head whose checksum is right. HOT"""
+    """The record as the store keeps it, for a head whose checksum is right."""
+    # hot path
     inner = stored if stored[FORM_AT] == HEAD else records.state_of(stored)
     head = _decode(memoryview(inner)[ROWS_BODY_AT:])
     role, trees = head.content_type, head.trees

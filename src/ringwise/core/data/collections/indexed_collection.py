@@ -131,7 +131,8 @@ class IndexedCollection(Indexed):
 
     @property
     def is_pure(self) -> bool:
-        """Whether the key has nothing but this collection. HOT"""
+        """Whether the key has nothing but this collection."""
+        # hot path
         for each in self.others:
             if each.content_type != MARK and each.content_type != EXPIRY:
                 return False
@@ -246,7 +247,8 @@ class IndexedCollection(Indexed):
             yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
     def removal_stamp(self, row: Row) -> bytes | None:
-        """The value of a field with these versions in `removed`. HOT"""
+        """The value of a field with these versions in `removed`."""
+        # hot path
         for each in row:
             if each.content_type == self.content_type:
                 return None
@@ -270,8 +272,8 @@ def type_of(row: Sibling) -> str:
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
-    """A record as an indexed collection; None if it is small, or something else. HOT: several times for each write of a
-    member."""
+    """A record as an indexed collection; None if it is small, or something else."""
+    # hot path: several times for each write of a member.
     if type(record) is not bytes:
         return record if isinstance(record, IndexedCollection) else None
     size = len(record)
@@ -307,7 +309,8 @@ def is_worth_an_index(record: bytes) -> bool:
 
 
 def may_be_large(chunk: Sequence[bytes]) -> bool:
-    """Whether `indexed_if_large` may change one of these records. No Python runs for each of them. HOT"""
+    """Whether `indexed_if_large` may change one of these records. No Python runs for each of them."""
+    # hot path
     longest = max(map(len, chunk))
     if longest * SORTED_SHARE < INDEX_FROM_BYTES or _INDEXED_FORMS.isdisjoint(forms := set(map(_form_of, chunk))):
         return False
@@ -416,7 +419,8 @@ def following(
     removed: Tree,
     derived: Tree | None,
 ) -> IndexedCollection:
-    """The next state. HOT: each attribute of a subclass of bytes takes a slow look-up, so they are set at once."""
+    """The next state."""
+    # hot path: each attribute of a subclass of bytes takes a slow look-up, so they are set at once.
     vector, world, partial = [*progress.vector.items()], state.world, state.partial
     vector.sort()
     head = pack((vector, sorted(progress.cloud) if progress.cloud else (), world, partial))  # as in `record.head_hash`

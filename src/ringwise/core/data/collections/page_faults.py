@@ -16,7 +16,8 @@ may_wait: ContextVar[bool] = ContextVar("may_wait", default=True)
 
 
 def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Raises PageCold where the work would make the event loop wait for the disk. HOT"""
+    """Raises PageCold where the work would make the event loop wait for the disk."""
+    # hot path
     token = may_wait.set(False)
     try:
         return work(*arguments)

@@ -39,8 +39,9 @@ class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
     def __post_init__(self) -> None:
         """Hides the lists from Python's garbage collector, which would block the event loop while it visits every entry.
 
-        `gc=False` hides only the leaf itself. The lists contain only bytes, so they cannot be in a reference cycle. HOT
+        `gc=False` hides only the leaf itself. The lists contain only bytes, so they cannot be in a reference cycle.
         """
+        # hot path
         _untrack(self.keys)
         _untrack(self.values)
 

@@ -67,7 +67,7 @@ class Rows(Tree, Mapping[bytes, Row]):
         return [xxh3_64_digest(name) + name for name in names] if cls.hash_bytes else names
 
     def get(self, name: bytes, default: Any = None) -> Any:
-        """HOT"""
+        # hot path
         value = self.find(xxh3_64_digest(name) + name if self.hash_bytes else name)
         return default if value is None else decode_row(value)
 
@@ -100,12 +100,14 @@ class Rows(Tree, Mapping[bytes, Row]):
         return leaf.keys[at][self.hash_bytes :], decode_row(leaf.values[at])
 
     def with_row(self, name: bytes, row: Row) -> tuple[Self, Row]:
-        """The state in which a member has these versions or none, and those that it had. HOT"""
+        """The state in which a member has these versions or none, and those that it had."""
+        # hot path
         rows, old = self.swap(xxh3_64_digest(name) + name if self.hash_bytes else name, pack(row) if row else None)
         return rows, decode_row(old) if old else ()
 
     def with_rows(self, rows: Mapping[bytes, Row]) -> tuple[Self, dict[bytes, Row]]:
-        """The same for several members. Those that had no versions are left out. HOT"""
+        """The same for several members. Those that had no versions are left out."""
+        # hot path
         replaced: dict[bytes, bytes] = {}
         values, name_at = [pack(row) if row else None for row in rows.values()], self.hash_bytes
         after = self.with_entries(dict(zip(self._keys_of(rows), values, strict=True)), replaced)
@@ -119,7 +121,7 @@ class ListRows(Rows):
     hash_bytes = 0
 
     def entry(self, rank: int) -> Sibling:
-        """HOT"""
+        # hot path
         leaf, at = self.leaf_at(rank)
         return entry_in(leaf.values[at])
 

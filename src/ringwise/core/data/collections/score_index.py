@@ -18,7 +18,8 @@ _SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
 
 
 def scored_entry(score: float, member: bytes) -> tuple[bytes, bytes]:
-    """Its key and its value. HOT"""
+    """Its key and its value."""
+    # hot path
     bits = int.from_bytes(value := _double.pack(score))
     return (bits ^ _ALL_BITS if score < 0 else bits | _SIGN).to_bytes(8) + member, value
 

@@ -37,7 +37,7 @@ class Totals(msgspec.Struct, gc=False):
             self.first_expiry_ms, self.last_expiry_ms = derived.expiry_at(0), derived.expiry_at(derived.size - 1)
 
     def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
-        """HOT"""
+        # hot path
         checksum, size, stamp, oldest = self.hash, self.size, self.stamp, self.oldest_stamp
         baseless, oldest_cut, newest_cut = self.baseless, self.oldest_cut, self.newest_cut
         for each in added:

@@ -78,7 +78,7 @@ class Tree:
     # -- reads
 
     def find(self, key: bytes) -> bytes | None:
-        """HOT"""
+        # hot path
         page: Any = self.root
         while type(page) is Branch:
             page = page.children[bisect_right(page.keys, key)]
@@ -89,7 +89,8 @@ class Tree:
         return page.values[at] if at >= 0 and keys[at] == key else None
 
     def count_before(self, key: bytes) -> int:
-        """The rank of a key, which need not be there. HOT"""
+        """The rank of a key, which need not be there."""
+        # hot path
         page: Any = self.root
         count = 0
         while type(page) is Branch:
@@ -101,7 +102,8 @@ class Tree:
         return count + bisect_left(page.keys, key)
 
     def leaf_at(self, rank: int) -> tuple[Leaf, int]:
-        """The leaf with the entry of this rank, and the entry's place in it. HOT near the ends."""
+        """The leaf with the entry of this rank, and the entry's place in it."""
+        # hot path near the ends.
         page: Any = self.root
         size = self.size
         while type(page) is Branch:
@@ -166,7 +168,8 @@ class Tree:
     # -- changes
 
     def swap(self, key: bytes, value: bytes | None) -> tuple[Self, bytes | None]:
-        """The tree in which a key has this value or is absent, and the value that it had. HOT"""
+        """The tree in which a key has this value or is absent, and the value that it had."""
+        # hot path
         page: Any = self.root
         path: Any = None  # a linked list of branches, the lowest first
         memory_bytes = self.memory_bytes
@@ -306,7 +309,8 @@ class _Change:
 
 
 def _hash_of_change(key: bytes, old: bytes | None, new: bytes | None) -> int:
-    """So a flush need not hash the other entries of the leaf. HOT"""
+    """So a flush need not hash the other entries of the leaf."""
+    # hot path
     return (0 if old is None else xxh3_64_intdigest(key + old)) ^ (0 if new is None else xxh3_64_intdigest(key + new))
 
 

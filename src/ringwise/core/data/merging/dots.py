@@ -112,7 +112,8 @@ class DotSource:
         self.retired.clear()
 
     def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
-        """The record after a plain value has replaced everything in `old`. HOT."""
+        """The record after a plain value has replaced everything in `old`."""
+        # hot path
         if len(value) >= LONG_BYTES:
             old = records.without_long_values(old) if len(old) >= LONG_BYTES else old
             return records.with_long_value(self.put(old, records.STAND_IN, stamp, expiry_ms), value)
@@ -174,7 +175,7 @@ class DotSource:
         return xxh3_64_digest(body) + body
 
     def _put_expiring(self, old: bytes, value: bytes, stamp: int, expiry_ms: int) -> bytes:
-        """HOT"""
+        # hot path
         if old:
             state = records.unpack(old if old[FORM_AT] < ROWS else b"")
             actor, last = dot = self._last_dot(state.vector)
@@ -211,7 +212,8 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """`replace` by one tombstone, contribution or expiry. Mostly, the record is no collection. HOT"""
+        """`replace` by one tombstone, contribution or expiry. Mostly, the record is no collection."""
+        # hot path
         if not old and stamp:
             actor = self._new_actor()
             first = actor, 1, stamp, expiry_ms, flags, role, tombstone, value
@@ -254,7 +256,8 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """`write_each` in the place of some versions of the record, or of all. It has seen their dots already. HOT"""
+        """`write_each` in the place of some versions of the record, or of all. It has seen their dots already."""
+        # hot path
         if (indexed := as_indexed(old)) is not None:
             return self._replace_rows(indexed, new, replaced, stamp, flags, expiry_ms, tombstone)
         state = records.unpack(old)
@@ -300,7 +303,7 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """HOT"""
+        # hot path
         for each in replaced or ():
             if type(each) is Bulk:
                 return self._replace_bulks(old, new, replaced or (), stamp, flags, expiry_ms, tombstone)

@@ -123,7 +123,8 @@ def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:
 
 
 def _has_members(indexed: IndexedCollection) -> bool:
-    """Before any expiry. HOT"""
+    """Before any expiry."""
+    # hot path
     if indexed.others and (maps.Fields if indexed.kind else Members).of_rows(indexed, 0) is None:
         return bool(_by_trial(indexed).ends_ms)
     return indexed.rows.size > indexed.removed.size

@@ -37,7 +37,8 @@ _REGISTER = bytes([REGISTER])
 
 
 def is_linearizable(record: bytes) -> bool:
-    """Of any state or excerpt; False for a change or a stub. HOT"""
+    """Of any state or excerpt; False for a change or a stub."""
+    # hot path
     if not record:
         return False
     form = record[FORM_AT]

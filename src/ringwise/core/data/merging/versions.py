@@ -136,7 +136,8 @@ def unseen(siblings: list[Sibling], client: DotSet) -> list[Sibling]:
 
 
 def merge(a: bytes, b: bytes) -> bytes:
-    """The join of two records of a key. HOT."""
+    """The join of two records of a key."""
+    # hot path
     if a == b or not b:
         return a
     if not a:
@@ -245,7 +246,8 @@ def covers(record: bytes, other: bytes) -> bool:
 
 
 def value_of(record: bytes, wall_ms: int) -> bytes | None:
-    """The reply of `GET` (V6), or None if the key is absent. Raises WrongType. HOT."""
+    """The reply of `GET` (V6), or None if the key is absent. Raises WrongType."""
+    # hot path
     if not record:
         return None
     if (form := record[FORM_AT]) == PLAIN:
@@ -360,7 +362,8 @@ def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
 
 def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[bytes, ...]) -> list[Sibling] | None:
     """What a change of some members has to know of a small collection: the versions whose values have these beginnings, and all
-    that are no simple members. None if it has to look at all, since some may have ended, or the key has another type. HOT"""
+    that are no simple members. None if it has to look at all, since some may have ended, or the key has another type."""
+    # hot path
     if as_indexed(record) is not None:
         return None
     siblings = records.unpack(record).siblings
@@ -553,7 +556,8 @@ def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
 
 
 def has_no_expiry(record: bytes) -> bool:
-    """Whether the record shows at once that nothing in it expires. HOT"""
+    """Whether the record shows at once that nothing in it expires."""
+    # hot path
     return not record or record[FORM_AT] == PLAIN
 
 
@@ -599,8 +603,9 @@ def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
 def is_dead(record: bytes, wall_ms: int) -> bool:
     """Whether a record has shown nothing since `wall_ms`, and will never show anything: it is deleted or has expired (V8).
 
-    False if it remembers increments of a session, which would count again without it (V9). HOT
+    False if it remembers increments of a session, which would count again without it (V9).
     """
+    # hot path
     if not record or (form := record[FORM_AT]) == PLAIN:
         return False
     if form == GENERAL:

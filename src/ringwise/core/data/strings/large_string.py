@@ -52,7 +52,7 @@ class LargeString(Indexed):
 
 
 def create(head: bytes, pages: Pages, last: Revision | None = None) -> LargeString:
-    """HOT"""
+    # hot path
     checksum = records.paged_checksum(head, pages.size, pages.hash)
     created = LargeString(b"%b%c%b%b" % (checksum, PAGED, len(head).to_bytes(4, "big"), head))
     created.head, created.pages, created.last = head, pages, last

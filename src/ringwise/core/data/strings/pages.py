@@ -42,7 +42,8 @@ class Pages:
         return b"".join(pages)
 
     def edited(self, edits: Iterable[tuple[int, bytes | memoryview]]) -> Pages:
-        """The string after these edits, in their order. It shares the other pages. HOT"""
+        """The string after these edits, in their order. It shares the other pages."""
+        # hot path
         old, pages, size = self.all, self.all.copy(), self.size
         touched: set[int] = set()
         for offset, part in edits:

@@ -39,7 +39,8 @@ def is_patch(record: bytes) -> bool:
 
 
 def since(base: bytes, record: LargeString) -> bytes | None:
-    """The patch from the state with the checksum `base` to this one; None if it does not remember that state. HOT"""
+    """The patch from the state with the checksum `base` to this one; None if it does not remember that state."""
+    # hot path
     revisions: list[tuple[bytes, list[Edit]]] = []
     revision, reached = record.last, record[:CHECKSUM_BYTES]
     while reached != base:
@@ -67,7 +68,8 @@ def expanded(record: bytes, answer: bytes) -> bytes:
 
 
 def applied(record: bytes, patch: bytes) -> LargeString | None:
-    """The state after a patch; None if the record is none of its bases. Raises RecordDamaged. HOT"""
+    """The state after a patch; None if the record is none of its bases. Raises RecordDamaged."""
+    # hot path
     content, checksum = _decode(patch), record[:CHECKSUM_BYTES]
     bases = [base for base, _ in content.revisions]
     if not record or checksum not in bases:

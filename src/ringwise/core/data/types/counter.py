@@ -200,7 +200,7 @@ class VisibleValue:
     __slots__ = ("base", "contributions", "expiry_ms", "is_alone", "tag")
 
     def __init__(self, siblings: Sequence[Sibling], wall_ms: int) -> None:
-        """HOT"""
+        # hot path
         self.is_alone = True  # the key has no collection, and no remains of one
         contributions: list[Sibling] = []
         base: Sibling | None = None

@@ -64,7 +64,8 @@ class Elements:
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> Self | None:
-        """Empty if the key is absent; None if it is of another kind. HOT"""
+        """Empty if the key is absent; None if it is of another kind."""
+        # hot path
         others: Sequence[Sibling]
         if (indexed := as_indexed(record)) is None:
             siblings, role = sorted(records.unpack(record).siblings, key=value_of), cls.kind.entry
@@ -100,7 +101,7 @@ class Elements:
         return iter(self.between(0, self.size))
 
     def entries(self, start: int, end: int) -> Sequence[Sibling]:
-        """HOT at the ends."""
+        # hot path at the ends.
         return [self._rows.entry(start)] if start + 1 == end <= self.size else [*self._rows.entries(start, end)]
 
     def each_entry(self) -> Iterator[Sibling]:
@@ -145,10 +146,11 @@ class Elements:
                 yield self.index_of(position_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """(the versions beside its entries that a change writes, all that it replaces). HOT
+        """(the versions beside its entries that a change writes, all that it replaces).
 
         A removal leaves a mark, because the greatest stamp must not fall. A later list under this key begins without an expiry.
         """
+        # hot path
         fields, replaced, is_emptied = self._fields, list(removed), len(removed) == self.size
         if self._has_concurrent:
             replaced = [version for each in removed for version in self.versions_of(each)]
@@ -184,7 +186,8 @@ def tag_of(writer: bytes, stamp: int) -> bytes:
 def pushed(
     end: Sibling | None, left: bool, stamp: int, tag: bytes, elements: Iterable[bytes]
 ) -> list[tuple[str, bytes]]:
-    """New entries that lead away from the one at an end of a list; None if it is empty. HOT"""
+    """New entries that lead away from the one at an end of a list; None if it is empty."""
+    # hot path
     sign, tag = -1 if left else 1, tag + _BEFORE_ELEMENT
     if end is not None:
         stamp = max(stamp, sign * (int.from_bytes(end.value[_PATH], "big") - _MIDDLE) + 1)

@@ -98,7 +98,8 @@ def amount_of(contribution: Sibling) -> Payload:
 
 
 def cut_of(contribution: Sibling) -> int | None:
-    """None if it names a base. HOT"""
+    """None if it names a base."""
+    # hot path
     value = contribution.value
     at = _LENGTH_BYTES + _length.unpack_from(value)[0]
     return None if value[at : at + 1] != b"\0" else cut_in(value[at:])
@@ -134,7 +135,8 @@ def score_in(entry: Sibling) -> float:
 
 def score_in_row(versions: Sequence[Sibling]) -> float | None:
     """The score of a member of a sorted set whose key has no later cut; None if it does not exist. Its versions, of which it has
-    some, are in their order. HOT"""
+    some, are in their order."""
+    # hot path
     scores: list[float] = []
     base = tag = actor = None
     for each in versions:  # mostly an entry or a cut, and one contribution to it for each actor
@@ -160,7 +162,8 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
 
 
 def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
-    """Of a sorted set with one entry for each member, in which nothing has ended; None for any other key. HOT"""
+    """Of a sorted set with one entry for each member, in which nothing has ended; None for any other key."""
+    # hot path
     role = SORTED.entry
     found = {
         each.value[_SCORED_NAME]: _double.unpack_from(each.value, -_SCORE_BYTES)[0]
@@ -182,7 +185,8 @@ class Field:
     __slots__ = ("_contributions", "_kind", "base", "counted", "ended", "expiry_ms", "tag", "versions")
 
     def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int, wall_ms: int = 0) -> None:
-        """`cut`: that of the key. HOT"""
+        """`cut`: that of the key."""
+        # hot path
         self._kind, self.versions = kind, versions
         self.expiry_ms = 0  # of its present value; 0: never
         self.ended: Sequence[Sibling] = ()  # what an expiry has left without effect. The next write covers it
@@ -272,7 +276,7 @@ class Field:
 
     @property
     def score(self) -> float:
-        """HOT"""
+        # hot path
         scores = [] if self.base is None else [score_in(self.base)]
         for each in self.counted:
             scores += _double.unpack_from(each.value, -_SCORE_BYTES)

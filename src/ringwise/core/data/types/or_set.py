@@ -108,7 +108,8 @@ class Members:
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
         """The same for a large collection, without a look at its members; None if some of them have expired or were deleted, or
-        the key has another type, too. HOT"""
+        the key has another type, too."""
+        # hot path
         members = _new(cls)
         members.by_name, members.obsolete = rows.rows, []
         members.marks, members.registers = marks, registers = [], []

@@ -90,7 +90,7 @@ class Stream(Elements):
         return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
 
     def head(self) -> Head:
-        """HOT"""
+        # hot path
         if (row := self.head_row()) is None:
             return Head(self.last_id(), self.length())
         if not self._has_concurrent or len(concurrent := self.versions_of(row)) == 1:

@@ -103,7 +103,8 @@ class Range(msgspec.Struct, frozen=True):
         return _slice(all_, *span, reverse=self.reverse)
 
     def counted(self, all_: Ranked) -> tuple[int, list[ScoredMember] | Iterator[ScoredMember]]:
-        """How many members it has, and these: a few in a list, and more one by one. Only the count may pause (B6). HOT"""
+        """How many members it has, and these: a few in a list, and more one by one. Only the count may pause (B6)."""
+        # hot path
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
         if span is None:
             count = sum(score is not None for _, score in paced(self._between_bytes(all_)))

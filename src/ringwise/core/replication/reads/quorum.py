@@ -77,7 +77,8 @@ class ReadQuorum(NodeProtocol):
     # -- asking
 
     def send(self, batch: ReadBatch) -> None:
-        """Counts this node's own records, and asks other owners. HOT"""
+        """Counts this node's own records, and asks other owners."""
+        # hot path
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
         tally = batch.tally
@@ -106,7 +107,8 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _ask_fewest(self, batch: ReadBatch) -> bool:
-        """Asks just the owners that a healthy batch needs. False if a request could not be sent. HOT"""
+        """Asks just the owners that a healthy batch needs. False if a request could not be sent."""
+        # hot path
         self._rotation += 1
         if batch.is_mixed:
             chosen = self._by_distance(batch) if self._topology.distances and not batch.raw else self._spread(batch)
@@ -117,7 +119,8 @@ class ReadQuorum(NodeProtocol):
         return True
 
     def _other_owners(self, batch: ReadBatch, position: int) -> list[NodeId]:
-        """In the order in which they are asked. HOT"""
+        """In the order in which they are asked."""
+        # hot path
         others = [*batch.sets[position].serving]
         if batch.owned:
             others.remove(self._peers.me)
@@ -134,7 +137,8 @@ class ReadQuorum(NodeProtocol):
         return others
 
     def _by_distance(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """Returns the positions for each owner. Reads go to the nearest owners, and among these join other requests. HOT"""
+        """Returns the positions for each owner. Reads go to the nearest owners, and among these join other requests."""
+        # hot path
         distances, missing = self._topology.distances, batch.need - batch.owned
         chosen: dict[NodeId, list[int]] = {}
         by_set: dict[int, list[list[int]]] = {}
@@ -149,7 +153,8 @@ class ReadQuorum(NodeProtocol):
         return chosen
 
     def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """The positions for each owner. Any owner will do, so each read joins the requests that there are already. HOT"""
+        """The positions for each owner. Any owner will do, so each read joins the requests that there are already."""
+        # hot path
         me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
         chosen: dict[NodeId, list[int]] = {}
         if batch.raw or not missing:
@@ -232,7 +237,7 @@ class ReadQuorum(NodeProtocol):
     def _ask(
         self, batch: ReadBatch, node: NodeId, positions: Sequence[int], request_id: int, is_fallback: bool = False
     ) -> bool:
-        """HOT"""
+        # hot path
         request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
         batch.asked.append((node, positions))
         if not self._peers.ask(node, request, self._frame(request)):
@@ -241,7 +246,7 @@ class ReadQuorum(NodeProtocol):
         return True
 
     def _frame(self, request: ReadRequest) -> bytes:
-        """HOT"""
+        # hot path
         batch = request.batch
         columns: tuple[Any, Any, Any] = batch.slots, batch.row_keys, batch.digests
         if len(request.positions) < len(batch.slots):
@@ -271,7 +276,8 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
-        """A node has answered, for all reads of a request or for some. HOT"""
+        """A node has answered, for all reads of a request or for some."""
+        # hot path
         batch, asked = request.batch, request.positions
         if message.pending:
             for at in message.pending:
@@ -298,7 +304,8 @@ class ReadQuorum(NodeProtocol):
         self._receive_records(request, link, message)
 
     def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
-        """An answer without records that stand for more. HOT"""
+        """An answer without records that stand for more."""
+        # hot path
         batch, peer = request.batch, link.peer
         if message.refused:
             reasons = {reason for _, reason in message.refused}
@@ -440,7 +447,8 @@ class ReadQuorum(NodeProtocol):
         return sorted(new)
 
     def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
-        """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
+        """Counts the copy of a peer, or else of this node, and answers the reads that have enough."""
+        # hot path
         if batch.by_fallback:
             positions = self._on_new_machine(batch, positions, peer or self._peers.me)
         reached = batch.tally.add(peer or self._peers.me, positions)

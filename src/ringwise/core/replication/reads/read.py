@@ -85,12 +85,13 @@ class ReadCoordinator(NodeProtocol):
         ordered: bool = True,
         raw: bool = False,
     ) -> None:
-        """Reads one key, of the default bucket if none is given. The sink gets the merged record of R owners. HOT
+        """Reads one key, of the default bucket if none is given. The sink gets the merged record of R owners.
 
         `about`: if the collection is large, the record is only complete for these members.
         `ordered`: it waits for the earlier writes of the key that this node has forwarded (B1).
         `raw`: the sink takes the record of a linearizable key as one owner has it (V10).
         """
+        # hot path
         bucket = bucket or self._home
         slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
         if self._locked.may_delay_sets and ordered:

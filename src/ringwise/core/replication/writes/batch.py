@@ -142,7 +142,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         self.sent = bases, sent
 
     def by_owner(self) -> dict[NodeId, Sequence[int]]:
-        """The positions of the writes that each node stores. HOT"""
+        """The positions of the writes that each node stores."""
+        # hot path
         if not self.is_mixed:
             return dict.fromkeys(self.replicas.writers, self.tally.positions)
         positions: defaultdict[NodeId, list[int]] = defaultdict(list)

@@ -83,7 +83,8 @@ class WriteQuorum(NodeProtocol):
     # -- sending
 
     def send(self, batch: WriteBatch) -> None:
-        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT"""
+        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners."""
+        # hot path
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms)
         if batch.in_pages:  # the owners get an offer, and fetch what they lack (core/transfer/catch_up.py)
@@ -174,7 +175,7 @@ class WriteQuorum(NodeProtocol):
         return self._peers.ask(request.peer, request, self._frame(request))
 
     def _frame(self, request: WriteRequest) -> Frame:
-        """HOT"""
+        # hot path
         batch = request.batch
         try:
             chunk = self._chunk(request)
@@ -188,7 +189,7 @@ class WriteQuorum(NodeProtocol):
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
     def _chunk(self, request: WriteRequest) -> bytes:
-        """HOT"""
+        # hot path
         batch, positions = request.batch, request.positions
         if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
             rows = picker(positions)(batch.rows)
@@ -204,7 +205,8 @@ class WriteQuorum(NodeProtocol):
         return encode_chunk(pick(batch.slots), pick(batch.row_keys), pick(batch.sent[0]), pick(batch.sent[1]))
 
     def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
-        """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""
+        """V3: the places in `positions` of large collections of which the peer may have missed a change of this node."""
+        # hot path
         hints = self._hints
         if (hints.ready and not hints.waiting) or not batch.has_collections or batch.in_pages:
             return set()
@@ -270,7 +272,8 @@ class WriteQuorum(NodeProtocol):
 
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
         """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
-        hint is handed over. HOT"""
+        hint is handed over."""
+        # hot path
         batch = request.batch
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
         for at, record in reply.hidden:
@@ -410,7 +413,8 @@ class WriteQuorum(NodeProtocol):
                 self._linearizable.write_again(key_of(batch.row_keys[position]), version, sink, index, bucket)
 
     def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
-        """Counts one more copy, and answers the writes that have enough. HOT"""
+        """Counts one more copy, and answers the writes that have enough."""
+        # hot path
         reached = batch.tally.add(owner, positions)
         if not reached:
             return

@@ -115,11 +115,12 @@ class WriteCoordinator(NodeProtocol):
         stamp: int = 0,
         has_waited: bool = False,
     ) -> None:
-        """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5). HOT
+        """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5).
 
         `stamp`: that of the node which has forwarded it. This node's clock has passed it. A write that `has_waited` for
         anything does not wait for a lock, because later operations on its key could pass it there (B1).
         """
+        # hot path
         bucket = bucket or self._home
         slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
         if self._locked.may_delay_sets and not has_waited:

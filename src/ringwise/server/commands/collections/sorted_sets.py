@@ -158,7 +158,7 @@ def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
 
 
 def scored_replies(members: Iterable[tuple[float, bytes]], protocol: int) -> Iterator[bytes]:
-    """HOT: the page of a leaderboard"""
+    # hot path: the page of a leaderboard
     for score, member in members:
         text = b"%d" % score if 0 < score < _WHOLE_BELOW and score.is_integer() else Double(score).text
         yield _PAIR % (len(member), member, text) if protocol == 3 else _TWO % (len(member), member, len(text), text)

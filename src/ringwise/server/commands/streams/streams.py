@@ -72,7 +72,7 @@ def _wanted_id(text: bytes) -> tuple[int, ...]:
 def _added(
     view: View, key: Key, options: _AddOptions, *entry: bytes
 ) -> tuple[bytes, int, bool, int, int, bytes, Trim | None]:
-    """HOT"""
+    # hot path
     ms, sequence = _wanted_id(entry[0]) if entry and entry[0] != b"*" else (ANY, ANY)
     trim, fields = options.trim(False), entry[1:]
     if not fields or len(fields) % 2:

@@ -100,12 +100,13 @@ class Interpreter:
         function: bytes | None = None,
         time_ms_max: int | None = None,
     ) -> bytes:
-        """Returns the encoded reply, which is an error if the script has one. HOT
+        """Returns the encoded reply, which is an error if the script has one.
 
         `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
         With `function`, the text is a library, and this function of it runs.
         `check` is called every few milliseconds, and may pause. Raises ScriptLimit, or what `call` or `check` raises.
         """
+        # hot path
         assert not self.is_in_use, "a script runs no script"
         self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
         self._passed_bytes = MEMORY_BYTES_MAX // COPIES
@@ -249,7 +250,8 @@ class Interpreter:
         return self._raised is not None or 1000 * (thread_time() - self._began_s) > self._time_ms_max
 
     def _command(self, protocol: int, *line: bytes) -> bytes | None:
-        """None stops the script. HOT"""
+        """None stops the script."""
+        # hot path
         self._lua.set_max_memory(0)
         try:
             assert self._call is not None
@@ -295,7 +297,8 @@ _INTERPRETERS: list[Interpreter] = []
 
 
 def interpreter() -> Interpreter:
-    """One in which no script waits. HOT"""
+    """One in which no script waits."""
+    # hot path
     for each in _INTERPRETERS:
         if not each.is_in_use:
             return each

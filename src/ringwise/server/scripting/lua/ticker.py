@@ -69,13 +69,13 @@ class Ticker:
             self._threads = {0: self._threads[0]}
 
     def start(self) -> None:
-        """HOT"""
+        # hot path
         self._running.add(self)
         if not self._wanted.is_set():
             self._wanted.set()
 
     def stop(self) -> None:
-        """HOT"""
+        # hot path
         self._running.discard(self)
 
     def close(self) -> None:

@@ -120,7 +120,8 @@ def _first_by_msgspec(
 
 
 def _flattened(value: object, depth_max: int, size: int) -> Iterator[Tokens]:
-    """Raises ValueError. HOT"""
+    """Raises ValueError."""
+    # hot path
     batch: list[bytes | float | None] = []
     add = batch.append
     stack: list[Iterator[object]] = [iter((value,))]
