@@ -31,7 +31,8 @@ class Shares(NamedTuple):
     set: float
 
 
-WHOLE, NOTHING = Shares(1, 1, 1), Shares(0, 0, 0)
+WHOLE = Shares(1, 1, 1)
+NOTHING = Shares(0, 0, 0)
 
 
 class Verdict(NamedTuple):
@@ -45,7 +46,8 @@ class Availability:
 
     def __init__(self, document: Document, me: NodeId, up: Set[NodeId], writers: Set[NodeId]) -> None:
         self._document = document
-        self._up, self._writers = up, writers
+        self._up = up
+        self._writers = writers
         self._topology = Topology()
         self._topology.me = me
         self._topology.install(document)
@@ -65,7 +67,8 @@ class Availability:
             else topology.in_scope(number, scope)
             for scope in (level.read_scope, level.write_scope)
         )
-        readers, writers = read.votes(self._up & {*read.serving}, reading=True), write.votes(self._writers)
+        readers = read.votes(self._up & {*read.serving}, reading=True)
+        writers = write.votes(self._writers)
         reads = readers > 0 and readers + self._fallbacks(level, read, self._up) >= read.needed(level.r)
         sets = writers + self._fallbacks(level, write, self._writers) >= write.needed(level.w)
         return reads, reads and sets and writers > 0, sets
@@ -87,7 +90,8 @@ class Availability:
 
     def verdict(self, default: Level) -> Verdict:
         """`default` is the level of the node."""
-        usual, weakest = self.shares(default), self.shares(ONE)
+        usual = self.shares(default)
+        weakest = self.shares(ONE)
         buckets = self._buckets(default, usual)
         if usual == NOTHING and weakest != NOTHING:
             text = f"Clients can {_phrase(weakest)}, but only at level one."

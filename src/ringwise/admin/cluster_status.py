@@ -190,7 +190,8 @@ def _update_links(members: list[MemberStatus], lines: str) -> None:
     latest = {member.id: member for member in map(_listed, lines.splitlines())}
     for member in members:
         if not member.answers and member.id in latest:
-            member.linked, member.suspected = latest[member.id].linked, latest[member.id].suspected
+            member.linked = latest[member.id].linked
+            member.suspected = latest[member.id].suspected
 
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
@@ -208,7 +209,9 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
     for member in cluster.members:
         if member.name in slots:
             known = slots[member.name]
-            member.weight, member.slots, member.slots_planned = known["weight"], known["slots"], known["slots_planned"]
+            member.weight = known["weight"]
+            member.slots = known["slots"]
+            member.slots_planned = known["slots_planned"]
             member.datacenter, member.machine = known.get("datacenter", ""), known.get("machine", "")
 
 
@@ -239,7 +242,8 @@ def _listed(line: str) -> MemberStatus:
     """Of a line of CLUSTER NODES: id, host:port@peer-port, flags, …, link state, slots."""
     fields = line.split(" ")
     address, _, peer_port = fields[1].partition("@")
-    linked, suspected = fields[7] == "connected", "fail" in fields[2]
+    linked = fields[7] == "connected"
+    suspected = "fail" in fields[2]
     return MemberStatus(fields[0][:NODE_ID_DIGITS], address, address, int(peer_port), linked, suspected=suspected)
 
 
@@ -254,9 +258,12 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     if not (info := _ask(node, member, known)):
         return member, {}
     member.answers, member.version = True, _version(info)
-    member.name, member.epoch = info["node"], int(info["epoch"])
-    member.members_up, member.clients = int(info["members_up"]), int(info["connected_clients"])
-    member.commands, member.uptime_s = int(info["total_commands_processed"]), int(info["uptime_in_seconds"])
+    member.name = info["node"]
+    member.epoch = int(info["epoch"])
+    member.members_up = int(info["members_up"])
+    member.clients = int(info["connected_clients"])
+    member.commands = int(info["total_commands_processed"])
+    member.uptime_s = int(info["uptime_in_seconds"])
     member.cut_off = info.get("cut_off") == "1"
     member.filling = info.get("filling") == "1"
     member.fill_percent = int(info.get("fill_percent", "100"))
@@ -338,7 +345,8 @@ def _attention(cluster: ClusterStatus) -> list[str]:
     reached = {member.datacenter for member in cluster.members if member.linked}
     for name in sorted({member.datacenter for member in cluster.members} - reached - {""}):
         lines.append(f"data centre {name} cannot be reached, so hints and deleted keys pile up")
-    short, copies = cluster.under_replicated_slots, cluster.replicas
+    short = cluster.under_replicated_slots
+    copies = cluster.replicas
     if (
         cluster.formed
         and short

@@ -71,7 +71,8 @@ class Download:
     def _files(
         self, member: Member, files: Sequence[SnapshotFile], show: Progress
     ) -> Iterator[tuple[SnapshotFile, Iterator[bytes]]]:
-        total, done = sum(file.size for file in files), 0
+        total = sum(file.size for file in files)
+        done = 0
 
         def pieces(file: SnapshotFile, before: int) -> Iterator[bytes]:
             offset = 0

@@ -53,7 +53,8 @@ def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
             named[bucket.prefix].append((note, bucket))
     flushes: dict[int, Flush] = {}
     for prefix, found in sorted(named.items()):
-        (first, bucket), own = found[0], sorted((note for note, _ in found), key=lambda each: -each.before)
+        (first, bucket) = found[0]
+        own = sorted((note for note, _ in found), key=lambda each: -each.before)
         away = (note for note in notes if note.before < own[0].before and note.epoch >= first.epoch)
         present = {note.node for note in (*own, *away)}
         share = max(1, members / len(present)) / min(bucket.copies, members)

@@ -62,7 +62,8 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 # These are made at import, because msgspec can crash if two threads decode a type for the first time at once.
-_decode_list, _decode_summary = msgspec.msgpack.Decoder(FileList).decode, msgspec.json.Decoder(Summary).decode
+_decode_list = msgspec.msgpack.Decoder(FileList).decode
+_decode_summary = msgspec.json.Decoder(Summary).decode
 
 
 class IncrementalUpload:
@@ -72,7 +73,9 @@ class IncrementalUpload:
         self, store: ObjectStore, name: str, snapshots: dict[str, list[SnapshotFile]], warn: Callable[[str], None]
     ) -> None:
         """Writes the file list."""
-        self._store, self._name, self._warn = store, name, warn
+        self._store = store
+        self._name = name
+        self._warn = warn
         sizes = {file.digest: file.size for files in snapshots.values() for file in files}
         while True:
             shared, sources = self._shared(sizes)
@@ -132,7 +135,8 @@ def listed_in(keys: Iterable[str]) -> dict[str, str]:
 
 def read_list(store: ObjectStore, name: str) -> FileList:
     """Raises StoreError and BackupUnusable."""
-    data, url = store.read(name + LIST), f"{store.url}/{name}{LIST}"
+    data = store.read(name + LIST)
+    url = f"{store.url}/{name}{LIST}"
     if with_checksum(data[CHECKSUM_BYTES:]) != data:
         raise BackupUnusable(f"{url} fails its checksum")
     try:

@@ -84,7 +84,9 @@ class ObjectStore:
         if not re.fullmatch(r"[\w.-]+", bucket, re.ASCII):
             raise StoreError(f"a URL is {SCHEME}BUCKET/PREFIX, without credentials: {_SETTINGS}")
         self._warn = warn
-        self._bucket, self._prefix, self._endpoint = bucket, prefix, _checked_endpoint()
+        self._bucket = bucket
+        self._prefix = prefix
+        self._endpoint = _checked_endpoint()
         if os.environ.get("AWS_PROFILE"):
             warn(NO_PROFILES)
         self._impatient, self._store = self._client(retries=FIRST_RETRIES), self._client()
@@ -130,7 +132,8 @@ class ObjectStore:
 
     def _repeated(self, request: Callable[[], T]) -> T:
         """Runs a request that may be repeated. obstore repeats neither a listing that is cut, nor a silent deletion."""
-        deadline_s, pause_s = time.monotonic() + PATIENCE_S, PAUSE_S_MIN
+        deadline_s = time.monotonic() + PATIENCE_S
+        pause_s = PAUSE_S_MIN
         while True:
             try:
                 with self._errors():
@@ -253,7 +256,8 @@ def _checked_endpoint() -> str:
 
 class _Ranges(io.RawIOBase):
     def __init__(self, read: Callable[[int, int], bytes]) -> None:
-        self._read, self._offset = read, 0
+        self._read = read
+        self._offset = 0
 
     def readable(self) -> bool:
         return True
@@ -277,7 +281,8 @@ class _Pieces(io.RawIOBase):
     """What is written goes to the thread of an upload."""
 
     def __init__(self, pieces: Queue[bytes | BaseException], upload: Future[None]) -> None:
-        self._pieces, self._upload = pieces, upload
+        self._pieces = pieces
+        self._upload = upload
 
     def writable(self) -> bool:
         return True

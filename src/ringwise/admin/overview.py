@@ -122,7 +122,8 @@ def _flows(document: Document) -> list[tuple[tuple[bytes, bytes], int]]:
     flows: Counter[tuple[bytes, bytes]] = Counter()
     for number, count in document.route_sizes.items() if document.table.routes else ():
         lists = document.routes[number].lists
-        now, planned = lists[0], lists[-1]
+        now = lists[0]
+        planned = lists[-1]
         givers = [node for node in now if node not in planned] or now  # a new copy takes none away
         for giver, taker in zip(givers, (node for node in planned if node not in now), strict=False):
             flows[giver, taker] += count

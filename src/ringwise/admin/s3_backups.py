@@ -43,7 +43,8 @@ class S3Backups:
 
     def listed(self) -> list[SavedBackup]:
         """Returns all backups of the prefix, the oldest first, as far as the keys, sizes and times of its objects tell."""
-        objects, url = self.store.objects(), self.store.url
+        objects = self.store.objects()
+        url = self.store.url
         summaries = incremental.listed_in(objects)
         listed = [
             SavedBackup(name, f"{url}/{name}{incremental.LIST}", State.UNFINISHED)

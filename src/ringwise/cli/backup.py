@@ -92,7 +92,8 @@ def backup(
         _make_directory(target, download)
     elif isinstance(target, S3Backups):
         target.listed()  # so wrong credentials cost no snapshot
-    name, began_s = name_at(datetime.now(UTC)), time.monotonic()
+    name = name_at(datetime.now(UTC))
+    began_s = time.monotonic()
     failures: dict[Member, str] = {}
     infos = ask_all(clients, failures, "INFO", "server")
     if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
@@ -259,7 +260,8 @@ def _upload_new_files(
     partial: bool,
 ) -> tuple[Results, str]:
     """Also returns the key of the summary."""
-    ended_ms, names = wall_ms(), {member: snapshot_name(member.name, member.id) for member in staged}
+    ended_ms = wall_ms()
+    names = {member: snapshot_name(member.name, member.id) for member in staged}
     try:
         _state_of(document, name, staged, failures, partial)
         upload = IncrementalUpload(target.store, name, {names[each]: _files_of(staged[each]) for each in staged}, warn)
@@ -267,7 +269,8 @@ def _upload_new_files(
         _discard({member: clients[member] for member in staged}, name)
         raise
     results = _download(clients, failures, name, staged, upload, partial)
-    state, size = _state_of(document, name, results, failures, partial), sum(each["bytes"] for each in results.values())
+    state = _state_of(document, name, results, failures, partial)
+    size = sum(each["bytes"] for each in results.values())
     return results, upload.finish(Summary(state, ended_ms, size, [names[member] for member in results]))
 
 
@@ -315,7 +318,8 @@ def _download(
 def _download_member(
     download: Download, member: Member, result: dict[str, Any], target: Path | IncrementalUpload | BinaryIO
 ) -> dict[str, Any]:
-    files, new_bytes = _files_of(result), result["bytes"]
+    files = _files_of(result)
+    new_bytes = result["bytes"]
     with share_progress(f"fetching {member.name}") as show_share:
         if isinstance(target, Path):
             new_bytes = download.to_directory(member, files, target, show_share)

@@ -168,7 +168,9 @@ def _print_rules(bucket: dict[str, Any]) -> None:
         click.echo("All keys of this bucket have the same owners, so more nodes do not make it faster.", err=True)
     elif "conditions" in bucket:
         click.echo("In a partition, both sides may win a SET NX here. Keep locks in another bucket.", err=True)
-    r, w, n = str(bucket["r"]), str(bucket["w"]), least_copies(parse_copies(str(bucket["n"])))
+    r = str(bucket["r"])
+    w = str(bucket["w"])
+    n = least_copies(parse_copies(str(bucket["n"])))
     if r.isdigit() and w.isdigit() and int(r) + int(w) <= n:
         click.echo(
             f"A read may miss the last write, because R + W = {int(r) + int(w)} is not more than N = {n}.", err=True
@@ -179,9 +181,11 @@ def _print(buckets: list[dict[str, Any]]) -> None:
     columns: tuple[str, ...] = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
     for rule, usual in (("conditions", "agreed"), ("atomic", "no"), ("grouped", "no"), ("quota_mb", "-")):
         if any(rule in each for each in buckets):
-            columns, buckets = (*columns, rule), [{rule: usual, **each} for each in buckets]
+            columns = (*columns, rule)
+            buckets = [{rule: usual, **each} for each in buckets]
     if any("bytes" in each for each in buckets):
-        columns, buckets = (*columns, *USAGE_COLUMNS), list(map(_with_usage_texts, buckets))
+        columns = (*columns, *USAGE_COLUMNS)
+        buckets = list(map(_with_usage_texts, buckets))
     for line in aligned([columns, *([str(each.get(column, "-")) for column in columns] for each in buckets)]):
         click.echo(line)
 

@@ -45,7 +45,8 @@ def warn_if_empty(backup: Backup, bucket: str, source: Path | str, before: datet
         if isinstance(source, str):
             catalog = (stored := S3Backups(source, warn)).catalog()
         else:
-            path, stored = source.absolute(), None
+            path = source.absolute()
+            stored = None
             catalog = catalog_of(path.parent if BACKUP_NAME.fullmatch(path.name) else path)
         catalog.sort(key=lambda each: recency(each.name))
         others = [each for each in reversed(catalog) if each.name != backup.name and has_ended(each, before)]

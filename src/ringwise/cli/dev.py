@@ -185,7 +185,9 @@ def _partition(layout: Layout, running: list[tuple[NodeLayout, int]]) -> list[tu
     """Commands that make a conflict, and show it. The default directory and port need no options."""
     if len(running) < 2:
         return []
-    cut, at, where = running[-1][0], running[0][0].port, data_dir_option(layout)
+    cut = running[-1][0]
+    at = running[0][0].port
+    where = data_dir_option(layout)
     port = "" if at == CLIENT_PORT else f" --port {at}"
     return [
         (

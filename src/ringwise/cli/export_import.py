@@ -254,7 +254,8 @@ def _import_libraries(
     codes: list[tuple[bytes, bytes]] | None, node: NodeClient, journal: Journal, replace: bool, compare_only: bool
 ) -> Importer:
     """Returns the finished run. It changes nothing if the source does not tell its libraries."""
-    source, target = libraries.LibrarySource(codes or ()), libraries.ClusterLibraries(node)
+    source = libraries.LibrarySource(codes or ())
+    target = libraries.ClusterLibraries(node)
     importer = Importer(source, journal, libraries.LIMITS, lambda *_: None, replace=replace, listed_max=None)
     if codes is not None:
         if not compare_only:
@@ -286,7 +287,9 @@ def _redis_clock_warnings(primary: Primary) -> list[str]:
 
 
 def _clock_warnings(name: str, clock_ms: Callable[[], int]) -> list[str]:
-    before, theirs, after = wall_ms(), clock_ms(), wall_ms()
+    before = wall_ms()
+    theirs = clock_ms()
+    after = wall_ms()
     offset_ms = max(before - theirs, theirs - after)
     if offset_ms <= EXPIRY_TOLERANCE_MS:
         return []
@@ -319,7 +322,9 @@ def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compar
 @contextmanager
 def key_progress(total: int = 0) -> Iterator[Callable[[str, int], None]]:
     """Counts the keys of each phase on stderr."""
-    counts, began_s, of = Counter[str](), time.monotonic(), f" of about {total:,}" if total else ""
+    counts = Counter[str]()
+    began_s = time.monotonic()
+    of = f" of about {total:,}" if total else ""
 
     def add(phase: str, count: int) -> None:
         counts[phase] += count

@@ -46,13 +46,15 @@ def follow_until_stopped(follower: Follower, warnings: list[str]) -> None:
 
 def _show_status(follower: Follower, has_ended: threading.Event) -> None:
     """In a thread, so that the line stays true while a server is silent. A log gets a new phase at once."""
-    shown_phase, shown_s = "", 0.0
+    shown_phase = ""
+    shown_s = 0.0
     with status_line(shows_all=True) as show:
         while not has_ended.wait(PAUSE_S):
             phase, details = _describe(follower.status())
             if sys.stderr.isatty() or phase != shown_phase or time.monotonic() - shown_s >= LINE_EVERY_S:
                 show(phase + details)
-                shown_phase, shown_s = phase, time.monotonic()
+                shown_phase = phase
+                shown_s = time.monotonic()
 
 
 def _describe(status: Status) -> tuple[str, str]:

@@ -14,10 +14,12 @@ def print_report(
     of_keys: Importer, of_libraries: Importer, expired: Findings, warnings: list[str], as_json: bool
 ) -> None:
     """Libraries are mentioned only if the source or the cluster has had some."""
-    groups, library_groups = _groups(of_keys), _groups(of_libraries)
+    groups = _groups(of_keys)
+    library_groups = _groups(of_libraries)
     if expired.count:
         groups["expired"] = expired
-    counts, library_counts = _counts(of_keys, groups), _counts(of_libraries, library_groups)
+    counts = _counts(of_keys, groups)
+    library_counts = _counts(of_libraries, library_groups)
     has_libraries = any(library_counts.values())
     if as_json:
         keys = [

@@ -227,5 +227,6 @@ def _print(reply: dict[str, Any]) -> None:
         click.echo(f"sets of owners: {reply['owner_sets']:,} now, and {reply['owner_sets_planned']:,} then")
         chances = f"{100 * reply['loss_chance']:.3g}% now, and {100 * reply['loss_chance_planned']:.3g}% then"
         click.echo(f"chance that three failed nodes take all copies of a slot: {chances}")
-    now, then = reply["worst_load"], reply["worst_load_planned"]
+    now = reply["worst_load"]
+    then = reply["worst_load_planned"]
     click.echo(f"the fullest member has {now:.3f} times its fair share now, and {then:.3f} times then")

@@ -85,7 +85,8 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
             f"the node that was asked has no link to {_located(running)}, which answers clients and so is not lost: "
             "repair the network between them, or stop it for good"
         )
-    ids, names = [member.id for member in lost], ", ".join(down)
+    ids = [member.id for member in lost]
+    names = ", ".join(down)
     survivors = [member.name for member in clients if member not in lost]
     lost_slots = losses(document, ids)
     lines = [

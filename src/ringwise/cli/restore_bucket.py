@@ -58,7 +58,8 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
 
 def copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Importer:
     """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException."""
-    cluster, rules = Cluster(node, "strong", warn), rules_in(described(saved))
+    cluster = Cluster(node, "strong", warn)
+    rules = rules_in(described(saved))
     quota_mb = rules.pop("quota_mb", 0)  # the saved keys may be beyond it
     try:
         with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
@@ -133,7 +134,8 @@ def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
         if kind not in COLLECTIONS:
             versions.append(Version(kind, bytes(value), expiry_ms, content_type, flags))
             continue
-        found, (cursor, expiries_ms) = Collector(kind), paging
+        found = Collector(kind)
+        (cursor, expiries_ms) = paging
         found.add(value, expiries_ms)
         while cursor:
             ((_, value, _, _, _, cursor, expiries_ms),) = versions_at(cursor)

@@ -36,7 +36,8 @@ def _print(ring: dict[str, Any]) -> None:
     rows = []
     for member in sorted(ring["members"], key=lambda each: each["node"]):
         share = f"{member['slots'] / member['fair']:.3f}" if member["fair"] else ""
-        slots, first = f"{member['slots']:,}", f"{member['first']:,}"
+        slots = f"{member['slots']:,}"
+        first = f"{member['first']:,}"
         rows.append((member["node"], member["rack"] or "-", f"{member['weight']:g}", slots, share, first))
     print_table(columns, rows)
     if "loss_chance" in ring:  # older nodes do not tell it

@@ -155,14 +155,16 @@ def _dead_records(members: list[MemberStatus]) -> Iterator[str]:
 
 
 def _backup_text(cluster: ClusterStatus) -> str:
-    text, ahead_s = _backup_age_text(cluster), cluster.future_backup_s_ahead
+    text = _backup_age_text(cluster)
+    ahead_s = cluster.future_backup_s_ahead
     if ahead_s is None:
         return text
     return f"{text}; a backup that is dated {age_text(ahead_s)} in the future does not count: check the clocks"
 
 
 def _backup_age_text(cluster: ClusterStatus) -> str:
-    good_s, complete_s = cluster.good_backup_s_ago, cluster.complete_backup_s_ago
+    good_s = cluster.good_backup_s_ago
+    complete_s = cluster.complete_backup_s_ago
     if good_s is None:
         return "last good backup: none is known"
     if good_s == complete_s:
@@ -206,7 +208,8 @@ def _refusals(cluster: ClusterStatus) -> Iterator[str]:
 
 def _grouped(members: list[MemberStatus], columns: Row, rows: list[Row]) -> tuple[Row, list[Row]]:
     """Returns the table with the rows of each data centre and machine side by side, and its name before the first of them."""
-    datacenters, machines = [each.datacenter for each in members], [each.machine for each in members]
+    datacenters = [each.datacenter for each in members]
+    machines = [each.machine for each in members]
     groups = {"data centre": datacenters} if len(set(datacenters)) > 1 else {}
     if shared_machines(members):
         groups["machine"] = machines

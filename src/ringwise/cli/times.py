@@ -93,7 +93,9 @@ def _moment(text: str, now: datetime) -> datetime:
     found = _MOMENT.fullmatch(text)
     if found is None:
         raise ValueError(_why_not(text))
-    day, clock, zone = (found[1] or "today").lower(), found[2], _zone(found[3])
+    day = (found[1] or "today").lower()
+    clock = found[2]
+    zone = _zone(found[3])
     if clock[1] == ":":
         raise ValueError(
             f"{text!r} is ambiguous: it could mean 0{clock} or {int(clock[0]) + 12}{clock[1:]}; write two digits"

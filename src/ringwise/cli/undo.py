@@ -157,7 +157,8 @@ class _Members:
         """
         name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
         keeping = {note.node for bucket in flush.buckets for note in bucket.notes}
-        clients, snapshots = {member: each for member, each in self.clients.items() if member.id in keeping}, []
+        clients = {member: each for member, each in self.clients.items() if member.id in keeping}
+        snapshots = []
         staged = run_jobs(clients, self.failures, "verifying", "RW.UNDO", "STAGE", name, str(flush.number))
         _check_room(flush, staged.values(), directory)
         with closing(Download(name, {member: clients[member] for member in staged})) as download:
@@ -224,7 +225,8 @@ def _undo(
     document = members.topology_of(flush)
     members.check(flush, document, partial)  # The download may take long, so a refusal comes before it.
     raise_file_limit()
-    results, directory = [], Path(mkdtemp(prefix="ringwise-undo-"))
+    results = []
+    directory = Path(mkdtemp(prefix="ringwise-undo-"))
     # While any bucket is unfinished, the download stays, because the nodes may have erased their copies.
     unfinished: list[KeptBucket] = []
     try:
@@ -263,7 +265,8 @@ def _undo(
 
 def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Path) -> None:
     """Raises ClickException if the download would fail, or make a node on the same file system erase the flush."""
-    volume, free = volume_of(directory).decode(), free_bytes(directory)
+    volume = volume_of(directory).decode()
+    free = free_bytes(directory)
     own = sum(each["bytes"] for each in staged) + max(each.size_bytes for each in flush.buckets)
     of_nodes = max((each["needed_free_bytes"] for each in staged if each["volume"] == volume), default=0)
     if staged and free < own + of_nodes:

@@ -31,7 +31,8 @@ class ConnectionState:
 
     def _feed(self, data: bytes) -> bool:
         """Reads replies; True with the last one. Raises HiredisError, or ConnectionAbortedError for more than was asked for."""
-        replies, reader = self.replies, self._reader
+        replies = self.replies
+        reader = self._reader
         reader.feed(data)
         try:
             while (reply := reader.gets()) is not False:

@@ -26,7 +26,8 @@ def batches(commands: Sequence[Command[T]]) -> Iterator[list[Command[T]]]:
     for command in commands:
         if batch and (len(batch) == BATCH_COMMANDS or size + len(command.wire) > BATCH_BYTES):
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(command)
         size += len(command.wire)
     if batch:

@@ -54,7 +54,8 @@ def claim(
     key: bytes, group: Text, consumer: Text, idle: float, start: bytes, count: int, level: str | None
 ) -> Command[tuple[bytes, list[StreamEntry]]]:
     """Returns where to go on, too."""
-    names, idle_ms = (as_bytes(group, "group"), as_bytes(consumer, "consumer")), b"%d" % (checked_timeout(idle) * 1000)
+    names = (as_bytes(group, "group"), as_bytes(consumer, "consumer"))
+    idle_ms = b"%d" % (checked_timeout(idle) * 1000)
     arguments = (b"XAUTOCLAIM", key, *names, idle_ms, start, b"COUNT", _number(count, "count", 1))
     return request(arguments, level, True, lambda reply: (reply[0], _entries(reply[1])))
 

@@ -34,7 +34,8 @@ class Acknowledgements(NodeProtocol):
 
     def __init__(self, shared: SharedState, writes: WriteCoordinator, reads: ReadCoordinator, replica: Replica) -> None:
         super().__init__(shared)
-        self._write_quorum, self._read_quorum = writes.quorum, reads.quorum
+        self._write_quorum = writes.quorum
+        self._read_quorum = reads.quorum
         self._replica = replica
         self._synced_log = shared.synced_log
         self._unsynced: deque[_Unsynced] = deque()
@@ -44,10 +45,15 @@ class Acknowledgements(NodeProtocol):
     def _release_logged(self) -> None:
         # hot path
         assert not self._journal.entries, "stored before sent"
-        quorum, replica, store = self._write_quorum, self._replica, self._store
+        quorum = self._write_quorum
+        replica = self._replica
+        store = self._store
         if quorum.unsynced or self._read_quorum.unsynced or replica.synced_replies:
             self._wait_for_disk()
-        writes, replies, quorum.unlogged, replica.replies = quorum.unlogged, replica.replies, [], []
+        writes = quorum.unlogged
+        replies = replica.replies
+        quorum.unlogged = []
+        replica.replies = []
         if store.failed or (store.waits_for_sync and store.synced < store.position):
             self._unsynced.append(_Unsynced(store.position, writes, replies))
             self._turn.next |= turn_end.EARLIER_ACKNOWLEDGEMENTS
@@ -57,8 +63,12 @@ class Acknowledgements(NodeProtocol):
             self._acknowledge(writes, replies)
 
     def _wait_for_disk(self) -> None:
-        writes, reads, replies = self._write_quorum.unsynced, self._read_quorum.unsynced, self._replica.synced_replies
-        self._write_quorum.unsynced, self._read_quorum.unsynced, self._replica.synced_replies = [], [], []
+        writes = self._write_quorum.unsynced
+        reads = self._read_quorum.unsynced
+        replies = self._replica.synced_replies
+        self._write_quorum.unsynced = []
+        self._read_quorum.unsynced = []
+        self._replica.synced_replies = []
         if writes or any(isinstance(reply, WriteReply) for _, reply in replies):
             self._synced_log.note()
 

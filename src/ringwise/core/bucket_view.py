@@ -77,10 +77,19 @@ class BucketView:
     """
 
     def __init__(self, node: NodeParts, bucket: Bucket) -> None:
-        self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
+        self._node = node
+        self.id = node.id
+        self.topology = node.topology
+        self.now = node.now
+        self.dirty = node.dirty
         self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
-        self.fibers, self.slices, self.quotas = node.fibers, node.slices, node.quotas
-        self._routes, self._get, self._put, self.events = node.routes, node.reads.get, node.writes.put, node.events
+        self.fibers = node.fibers
+        self.slices = node.slices
+        self.quotas = node.quotas
+        self._routes = node.routes
+        self._get = node.reads.get
+        self._put = node.writes.put
+        self.events = node.events
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
 

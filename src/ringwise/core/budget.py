@@ -49,8 +49,11 @@ class Account:
 
     def __init__(self, all_accounts: list[Account], clock_ms: Callable[[], float]) -> None:
         self.extra = 0.0
-        self._all, self._clock_ms = all_accounts, clock_ms
-        self._balance_ms, self._updated_ms, self._share = 0.0, clock_ms(), SHARE
+        self._all = all_accounts
+        self._clock_ms = clock_ms
+        self._balance_ms = 0.0
+        self._updated_ms = clock_ms()
+        self._share = SHARE
 
     @property
     def balance_ms(self) -> float:

@@ -66,7 +66,8 @@ class Level(msgspec.Struct, frozen=True):
     code: int = 0  # a small number for each level, by which the hot path groups operations
 
     def __post_init__(self) -> None:
-        r, w = _count_code(self.r, self.read_scope), _count_code(self.w, self.write_scope)
+        r = _count_code(self.r, self.read_scope)
+        w = _count_code(self.w, self.write_scope)
         is_special = self.sloppy or self.linearizable or self.is_raised  # `repair` and `synced` tell these apart
         code = self.synced << 18 | is_special << 17 | r << 9 | w << 1 | self.repair
         msgspec.structs.force_setattr(self, "code", code)
@@ -80,7 +81,8 @@ class Level(msgspec.Struct, frozen=True):
             return level
         match = _R_AND_W.fullmatch(text)
         counts = {match[1]: match[2], match[3]: match[4]} if match else {}
-        r, w = counts.get(b"r", b""), counts.get(b"w", b"")
+        r = counts.get(b"r", b"")
+        w = counts.get(b"w", b"")
         if w and text.startswith(b"r=") and not (r + w).isdigit():
             return cls.of(r, w)
         if not (r + w).isdigit():

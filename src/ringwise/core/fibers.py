@@ -64,7 +64,9 @@ class Fibers:
         """Runs work until it ends or waits. What it raises is raised here, or in the call that has resumed it."""
         # hot path
         fiber = self._idle.pop() if self._idle else self._new_fiber()
-        fiber.parent, fiber.fibers, fiber.waits = getcurrent(), self, 0
+        fiber.parent = getcurrent()
+        fiber.fibers = self
+        fiber.waits = 0
         if fiber.switch(work, arguments):
             self._keep(fiber)
 
@@ -78,7 +80,8 @@ class Fibers:
 
     def cancel_all(self) -> None:
         """The node has stopped. As after a crash, other nodes finish or drop the steps that it has proposed (R12)."""
-        waiting, self.waiting = self.waiting, {}
+        waiting = self.waiting
+        self.waiting = {}
         for fiber in waiting:
             fiber.parent = getcurrent()
             with suppress(Cancelled):
@@ -100,7 +103,8 @@ class Fibers:
 def _make_fibers(made: list[Fiber]) -> None:
     while True:
         made.append(Fiber(_serve))
-        made[0].watchers, made[0].slices = (), None
+        made[0].watchers = ()
+        made[0].slices = None
         made[0].switch()
         made = getcurrent().parent.switch()  # type: ignore[union-attr]
 
@@ -154,8 +158,10 @@ def _wait_watched(fiber: Fiber) -> None:
 
 def wait(request: Callable[[Callable[..., None]], object]) -> Any:
     """Makes a request that takes a callback, and returns what this gets. A Failure is raised. The request never pauses."""
-    future, fiber = Future(), current()
-    slices, fiber.slices = fiber.slices, None
+    future = Future()
+    fiber = current()
+    slices = fiber.slices
+    fiber.slices = None
     try:
         request(future.set)
     finally:
@@ -171,7 +177,8 @@ def wait_for_each(
 ) -> dict[K, Any]:
     """Makes a request for each item, so many `at_once`, and returns their outcomes. A Failure is one of these."""
     outcomes: dict[K, Any] = {}
-    left, has_failed = iter(items), False
+    left = iter(items)
+    has_failed = False
 
     def note(item: K, count: int, go_on: Work, outcome: object = None) -> None:
         nonlocal has_failed
@@ -195,7 +202,8 @@ class Semaphore:
     which the next fiber must not interrupt."""
 
     def __init__(self, count: int, later: Callable[[Work], None]) -> None:
-        self._free, self._later = count, later
+        self._free = count
+        self._later = later
         self._queue: deque[Work] = deque()
 
     def __enter__(self) -> None:

@@ -43,7 +43,9 @@ def _expression(element: _Element) -> bytes:
 
 def _automaton(runs: list[list[_Element]]) -> Matches:
     """Bit n of a state says that the first n elements match the key so far."""
-    edges, stars, bit = [0] * 257, 0, 1
+    edges = [0] * 257
+    stars = 0
+    bit = 1
     for number, run in enumerate(runs):
         stars |= bit if number else 0
         for element in run:

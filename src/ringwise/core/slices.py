@@ -61,7 +61,8 @@ def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
 
 def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
     """Divides long work: PACED_AT_ONCE or so many items at a time, with a `pause` in between. Each part has to be used up."""
-    left, count = iter(items), at_once or PACED_AT_ONCE
+    left = iter(items)
+    count = at_once or PACED_AT_ONCE
     yield islice(left, count)
     for first in left:
         pause()
@@ -97,8 +98,10 @@ class Slices:
         fiber = current()
         if fiber.slices is not None:
             return work(*arguments)
-        fiber.slices, fiber.since_ms = self, None
-        fiber.is_long, fiber.pauses = False, 0
+        fiber.slices = self
+        fiber.since_ms = None
+        fiber.is_long = False
+        fiber.pauses = 0
         try:
             return work(*arguments)
         finally:
@@ -111,12 +114,14 @@ class Slices:
     def check(self) -> None:
         """Within `run`, for work whose length only the clock can tell: pauses if the time is used up."""
         # hot path
-        fiber, now_ms = current(), self.clock_ms()
+        fiber = current()
+        now_ms = self.clock_ms()
         if fiber.since_ms is not None:
             self._left_ms -= now_ms - fiber.since_ms
         fiber.since_ms = now_ms
         if self._left_ms <= 0:
-            fiber.is_long, fiber.pauses = True, fiber.pauses + 1
+            fiber.is_long = True
+            fiber.pauses += 1
             wait(partial(self._enqueue, fiber.pauses))
             fiber.since_ms = self.clock_ms()
 

@@ -81,7 +81,10 @@ class Timers:
 
     def run(self) -> None:
         """Calls each timer that is due, at most once. That includes those which an earlier one of this run wakes."""
-        queue, now_ms, last, end = self._queue, self.now.now_ms, -1, next(self.ranks)
+        queue = self._queue
+        now_ms = self.now.now_ms
+        last = -1
+        end = next(self.ranks)
         due: list[tuple[int, Timer]] = []  # a heap
         for_next_run: list[Timer] = []
         while True:
@@ -119,13 +122,18 @@ class Timer:
     __slots__ = ("_now", "_timers", "call", "due_ms", "is_set", "name", "rank")
 
     def __init__(self, timers: Timers, call: Callable[[], float]) -> None:
-        self._timers, self._now, self.rank = timers, timers.now, next(timers.ranks)
-        self.call, self.name = call, call.__qualname__
-        self.due_ms, self.is_set = inf, False
+        self._timers = timers
+        self._now = timers.now
+        self.rank = next(timers.ranks)
+        self.call = call
+        self.name = call.__qualname__
+        self.due_ms = inf
+        self.is_set = False
 
     def at(self, due_ms: float) -> None:
         if due_ms < self.due_ms:
-            self.due_ms, self.is_set = due_ms, True
+            self.due_ms = due_ms
+            self.is_set = True
             self._timers.enqueue(self)
 
     def after(self, delay_ms: float) -> None:
@@ -137,7 +145,8 @@ class Timer:
 
     def run(self) -> None:
         """Calls its function now."""
-        self.due_ms, self.is_set = inf, False
+        self.due_ms = inf
+        self.is_set = False
         self.at(self.call())
 
 
@@ -151,7 +160,10 @@ class Deadlines(Timer, Generic[K, V]):
 
     def __init__(self, timers: Timers, table: dict[K, V], first_ms: float, check: Callable[[V], float]) -> None:
         super().__init__(timers, self._check_due)
-        self._table, self._first_ms, self._check, self.name = table, first_ms, check, check.__qualname__
+        self._table = table
+        self._first_ms = first_ms
+        self._check = check
+        self.name = check.__qualname__
         self._known: dict[K, V] = {}
         self._queue: list[tuple[float, int, K, V]] = []  # a heap of these; the number keeps the order of the table
         self.has_new = False
@@ -165,12 +177,16 @@ class Deadlines(Timer, Generic[K, V]):
 
     def wake(self) -> None:
         """All entries are checked in the next run."""
-        self._known, self._queue = {}, []
+        self._known = {}
+        self._queue = []
         if self._table:
             self.at(SOON)
 
     def _check_due(self) -> float:
-        table, known, queue, due = self._table, self._known, self._queue, []
+        table = self._table
+        known = self._known
+        queue = self._queue
+        due = []
         while queue and queue[0][0] <= self._now.now_ms:
             due.append(heappop(queue)[1:])
         due.sort()

@@ -94,7 +94,8 @@ class TopologyRequests(NodeProtocol):
 
     def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming) -> None:
         super().__init__(shared)
-        self._paxos, self._forming = paxos, forming
+        self._paxos = paxos
+        self._forming = forming
         self._flushes = 0  # without an answer
         self._pending: list[_Pending] = []
         self._timer = self._timers.add(self._ask_members)
@@ -253,7 +254,8 @@ class TopologyRequests(NodeProtocol):
 
         `force`: also if too few voters are left (T7). `drop`: the buckets that have keys without a copy elsewhere.
         """
-        document, members = self._topology.document, self._topology.members.values()
+        document = self._topology.document
+        members = self._topology.members.values()
         removed = [member for member in members if member.dc in names]
         change = partial(remove_datacenters, names=names, drop=drop)
         if document is None or {member.dc for member in removed} != set(names):
@@ -348,7 +350,8 @@ class TopologyRequests(NodeProtocol):
 
     def _answer(self) -> None:
         """At the end of a turn, when this node's own document is on disk: answers the clients whose wait is over."""
-        pending, self._pending = self._pending, []
+        pending = self._pending
+        self._pending = []
         for request in pending:
             if request.is_known(request.epoch):
                 request.answer()

@@ -68,7 +68,8 @@ class TurnClock:
         self._ran_ms = 0.0  # the last run of the timers
         self._slept_ms = 0.0  # by choice, at most, since then
         self._gap = 0.0, 0.0  # the last two runs with a pause between them
-        self._was_paused, self._resumed_ms = False, -inf
+        self._was_paused = False
+        self._resumed_ms = -inf
         self.pause_ended_ms = -inf  # Clients may have given up what they sent before this time (R22).
         self.old_input_until_ms = -inf  # Such requests may arrive until this time.
         self.machine_ms = 0  # the time by the machine's clock
@@ -94,7 +95,8 @@ class TurnClock:
             return offset_ms
         if offset_ms > self._greatest_offset_ms:
             if self._offset_ms is not None and offset_ms > self._greatest_offset_ms + self.jump_max_ms:
-                self.jumped, self.wall_ms = True, int(self._offset_ms + now_ms)
+                self.jumped = True
+                self.wall_ms = int(self._offset_ms + now_ms)
                 return offset_ms
             self._greatest_offset_ms = offset_ms
         self.jumped = False
@@ -110,7 +112,8 @@ class TurnClock:
         """The timers run so long after they were due."""
         if self.now_ms - self._ran_ms > 2 * self.sleep_ms_max:
             self._gap = self._ran_ms, self.now_ms
-        since_ms, self._ran_ms = min(self.now_ms - self._ran_ms, max(DELAY_MS_USUAL, self._slept_ms)), self.now_ms
+        since_ms = min(self.now_ms - self._ran_ms, max(DELAY_MS_USUAL, self._slept_ms))
+        self._ran_ms = self.now_ms
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
         if self._was_paused or delay_ms >= (SLOWNESS_MAX - 1) * DELAY_MS_PER_TIMEOUT:
@@ -171,7 +174,8 @@ class TurnClock:
     def right(self) -> None:
         """The machine's clock is right again."""
         self.skew_ms = 0
-        self._offset_ms, self._greatest_offset_ms = None, -inf
+        self._offset_ms = None
+        self._greatest_offset_ms = -inf
         self.begin(self.machine_ms, self.now_ms)
 
     def confirm(self, wall_ms: int, offset_max_ms: int) -> bool:

@@ -62,7 +62,8 @@ class TurnEnd:
         """Until none of these is asked for."""
         # hot path
         if self.next:
-            self.asked, self.next = self.asked | self.next, 0
+            self.asked = self.asked | self.next
+            self.next = 0
         while asked := self.asked & phases:
             first = asked & -asked
             self.asked ^= first

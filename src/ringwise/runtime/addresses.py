@@ -70,7 +70,8 @@ async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
 
     A member does not wait for long: its seeds may be gone for good, and only a running node can recover the cluster (T8).
     """
-    loop, is_told = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    is_told = False
     is_member = (settings.data_dir / TOPOLOGY_FILE).exists()
     deadline_s = loop.time() + MEMBER_WAIT_S
     while (host := await own_host(settings, resolver)) is None:

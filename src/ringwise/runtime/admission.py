@@ -45,7 +45,8 @@ class Admission:
 
     async def run(self) -> None:
         """Returns when the node is a member, and its disk says so; raises StartError."""
-        node, settings = self._node, self._settings
+        node = self._node
+        settings = self._settings
         was_member = node.topology.document is not None
         scouts = await self._scout()
         if not was_member:
@@ -88,7 +89,8 @@ class Admission:
 
     async def _wait_for_room(self) -> None:
         """A node that has set its data aside asks for no place until the disk can take them again (T10)."""
-        directory, is_told = self._settings.data_dir, False
+        directory = self._settings.data_dir
+        is_told = False
         while last_set_aside(directory) and not self._stop.is_set():
             # The processes of a machine are refilled together, and share its disk.
             sharing = [*directory.parent.glob("p[0-9]*")] if self._settings.shares_ports else [directory]
@@ -106,7 +108,8 @@ class Admission:
     async def _scout(self) -> list[Dialer]:
         """Tries all recorded addresses, if this member is at a new one, and returns their dialers. Otherwise, the copies of a
         whole cluster would find each other by their seeds, and never hear of their originals (T9)."""
-        node, members = self._node, self._node.topology.members
+        node = self._node
+        members = self._node.topology.members
         recorded = {member.id: (member.host, member.peer_port) for member in members.values()}
         own = node.member.host, node.member.peer_port
         if recorded.get(node.id, own) == own or len(members) == 1 or not node.marks.is_in_force:
@@ -122,8 +125,10 @@ class Admission:
 
     async def _wait_for_introduction(self, scouts: list[Dialer]) -> None:
         """Waits while the scouts find members to which the seeds do not lead. Meanwhile, the commands of clients fail."""
-        node, introduction = self._node, self._peers.introduction
-        loop, is_told = asyncio.get_running_loop(), False
+        node = self._node
+        introduction = self._peers.introduction
+        loop = asyncio.get_running_loop()
+        is_told = False
         report_s = loop.time() + QUIET_S
         while not self._stop.is_set():
             barred = [each for each in scouts if each.hello is not None and not introduction.admits(each.hello)]
@@ -141,7 +146,8 @@ class Admission:
         self._peers.scout(())
 
     def _why_not_introduced(self, scout: Dialer) -> str:
-        recorded, running = address_text(self._peers.introduction.recorded_address), address_text(scout.address)
+        recorded = address_text(self._peers.introduction.recorded_address)
+        running = address_text(scout.address)
         return (
             f"this directory is that of {self._node.name} at {recorded}, whose cluster runs at {running}, but no seed "
             f"({self._seeds_text()}) has a link to that cluster. If {self._node.name} has moved here, add --join {running}. "
@@ -149,7 +155,8 @@ class Admission:
         )
 
     def _warn_of_move(self) -> None:
-        name, recorded = self._node.name, address_text(self._peers.introduction.recorded_address)
+        name = self._node.name
+        recorded = address_text(self._peers.introduction.recorded_address)
         log.warning(
             "moved",
             message=f"this directory takes the place of {name}, which ran at {recorded}. If it is a copy, the cluster "
@@ -169,9 +176,14 @@ class Admission:
             await asyncio.sleep(POLL_S)
 
     async def _join(self) -> None:
-        node, paxos, peers, settings = self._node, self._node.paxos, self._peers, self._settings
-        loop, reason = asyncio.get_running_loop(), ""
-        report_s, may_found = loop.time() + QUIET_S, not last_set_aside(settings.data_dir)
+        node = self._node
+        paxos = self._node.paxos
+        peers = self._peers
+        settings = self._settings
+        loop = asyncio.get_running_loop()
+        reason = ""
+        report_s = loop.time() + QUIET_S
+        may_found = not last_set_aside(settings.data_dir)
         while not self._stop.is_set() and node.topology.document is None:
             self._check_refusals()
             if paxos.refused is not None and not paxos.refused.again:
@@ -194,7 +206,9 @@ class Admission:
             await asyncio.sleep(POLL_S)
 
     def _why_waiting(self) -> str:
-        refused, seeds, callers = self._node.paxos.refused, self._peers.seeds, self._peers.callers()
+        refused = self._node.paxos.refused
+        seeds = self._peers.seeds
+        callers = self._peers.callers()
         if refused is not None:
             return f"the cluster does not admit this node yet: {refused.reason}"
         if members := [each for each in seeds if each.hello is not None and each.hello.cluster] or callers:
@@ -232,7 +246,8 @@ class Admission:
         """Raises StartError if all other seeds belong to another cluster, for example."""
         others = [seed for seed in self._peers.seeds if seed.found != self._node.id]
         if others and all(seed.refusal for seed in others):
-            address, refusal = address_text(others[0].address), others[0].refusal
+            address = address_text(others[0].address)
+            refusal = others[0].refusal
             raise StartError(f"{self._settings.data_dir} cannot join {address}: {refusal}")
 
     def _seeds_text(self) -> str:

@@ -33,7 +33,8 @@ class BusyTime:
         The other threads count, too, because the event loop sleeps while one of them has the interpreter lock. They are taken to
         wait for a processor in the same proportion as the event loop.
         """
-        before, self._last = self._last, self._read()
+        before = self._last
+        self._last = self._read()
         process_ms, loop_ms, queued_ms = (now - then for now, then in zip(self._last, before, strict=True))
         others_ms = process_ms - loop_ms
         return process_ms + queued_ms + others_ms * queued_ms / max(loop_ms, RUN_MS_MIN)

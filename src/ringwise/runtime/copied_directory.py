@@ -24,7 +24,8 @@ def refusal_of(
 ) -> CopiedDirectory:
     """`witness` is the name of the member that has refused this node. `rival_address` is where it knows another
     directory of this member."""
-    directory, name = settings.data_dir, verdict.name
+    directory = settings.data_dir
+    name = verdict.name
     rival = ""
     if rival_address is not None:
         rival = f"Another directory has taken the place of {name}, at {address_text(rival_address)}. "

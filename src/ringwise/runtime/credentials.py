@@ -93,7 +93,8 @@ class Credentials:
         if isinstance(result, BaseException):
             raise result
         assert self.passwords is not None
-        before, (lines, admin_lines, self._peer_keys) = self._peer_keys, result
+        before = self._peer_keys
+        (lines, admin_lines, self._peer_keys) = result
         self.passwords.set_digests(lines, admin_lines)
         conditions.clear("passwords_unusable")
         log.info("passwords_reloaded", count=len(lines) + len(admin_lines))
@@ -104,7 +105,9 @@ class Credentials:
 
 def _certificates(settings: Settings, host: str) -> Certificates | None:
     """None without TLS; raises StartError if a file is missing or unusable."""
-    certificate, key, authority = settings.tls_cert, settings.tls_key, settings.tls_ca
+    certificate = settings.tls_cert
+    key = settings.tls_key
+    authority = settings.tls_ca
     if certificate is None and key is None and authority is None:
         return None
     if certificate is None or key is None or authority is None:

@@ -68,8 +68,12 @@ class ReserveWatch:
     ) -> None:
         # Even an empty node keeps these bytes free.
         self._set_bytes = (compaction_room(settings) or 0) if settings.reserve_mb else 0
-        self._disk, self._store, self._engine, self._disks = disk, store, engine, disks
-        self._flushed, self._worker = flushed, worker
+        self._disk = disk
+        self._store = store
+        self._engine = engine
+        self._disks = disks
+        self._flushed = flushed
+        self._worker = worker
         self._volume = volume_of(disk.path)
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
@@ -86,7 +90,8 @@ class ReserveWatch:
         await self._worker.close()
 
     def _job(self) -> Callable[[], _Measurement]:
-        store, neighbours = self._store, self._disks.with_neighbours(Space(0, 0, 0))
+        store = self._store
+        neighbours = self._disks.with_neighbours(Space(0, 0, 0))
         return partial(
             self._measure, store.flush_bytes, store.log_bytes, neighbours, store.position, self._flushed.erasures
         )
@@ -94,8 +99,11 @@ class ReserveWatch:
     def _measure(
         self, flush_bytes: int, log_bytes: int, neighbours: Space, position: int, erasures: int
     ) -> _Measurement:
-        began_s, engine = time.thread_time(), self._engine
-        free, compaction, stored = self._disk.free_bytes(), engine.reserve_bytes, engine.table_bytes + log_bytes
+        began_s = time.thread_time()
+        engine = self._engine
+        free = self._disk.free_bytes()
+        compaction = engine.reserve_bytes
+        stored = engine.table_bytes + log_bytes
         needed = flush_bytes + max(compaction, self._set_bytes - engine.unused_bytes)
         shared = Space(free, BASE_BYTES + needed + neighbours.reserve_bytes, stored + neighbours.stored_bytes)
         # The file system may not count the latest writes to the logs yet. Those of a neighbour are less than its reserve.
@@ -113,8 +121,10 @@ class ReserveWatch:
 
         It lists the files and may wait for the disk, so it is only for a disk whose room is short.
         """
-        engine, disk = self._engine, self._disk
-        free_before, tables_before = disk.free_bytes(), engine.table_bytes
+        engine = self._engine
+        disk = self._disk
+        free_before = disk.free_bytes()
+        tables_before = engine.table_bytes
         written = engine.scratch_bytes()
         settle(disk.path)
         free = disk.free_bytes()
@@ -142,7 +152,9 @@ class ReserveWatch:
         """Acts on the last measurement, together with the writes since its start."""
         if self._is_stopped:
             return
-        store, disks, (free, reserve, stored) = self._store, self._disks, last.own
+        store = self._store
+        disks = self._disks
+        (free, reserve, stored) = last.own
         logged = store.position - last.position
         own = Space(max(0, free - logged), reserve + store.flush_factor * logged, stored + logged)
         disks.measured(self._volume, own, self._was_erased_since(last) or self._flushed.takes_space)

@@ -75,9 +75,14 @@ class FlushedData:
         enter_turn: Callable[[], None],
     ) -> None:
         """`worker` has one thread. Raises OSError."""
-        self._directory, self._keep_ms = settings.data_dir.absolute() / DIRECTORY, settings.undo_minutes * 60_000
-        self._node, self._level = node, settings.level
-        self._store, self._engine, self._worker, self._enter_turn = store, engine, worker, enter_turn
+        self._directory = settings.data_dir.absolute() / DIRECTORY
+        self._keep_ms = settings.undo_minutes * 60_000
+        self._node = node
+        self._level = settings.level
+        self._store = store
+        self._engine = engine
+        self._worker = worker
+        self._enter_turn = enter_turn
         loaded = load_notes(self._directory, node)
         self.notes = {note.epoch: note for note, _ in loaded}  # They are in the order of their epochs.
         self._saved = {note.epoch: place for note, place in loaded if place != self._directory}
@@ -130,7 +135,8 @@ class FlushedData:
         if self._lacks_room:
             log.warning("flush_not_kept", epoch=after.epoch, reason="the disk is low on space")
             return
-        labels, sizes = {rules.label for rules in after.all_buckets()}, self._store.sizes_of(kept)
+        labels = {rules.label for rules in after.all_buckets()}
+        sizes = self._store.sizes_of(kept)
         buckets = [
             FlushedBucket(prefix, rules.label, rules.label not in labels, before.copies(rules.n), *sizes[prefix])
             for prefix, rules in kept.items()
@@ -200,7 +206,9 @@ class FlushedData:
 
         Raises OSError if a file stays.
         """
-        count, saving, releases = len(self.notes), self._saving, bool(self._store.held)
+        count = len(self.notes)
+        saving = self._saving
+        releases = bool(self._store.held)
         self._forget([*self.notes])
         self._release_all()
         while self._removals or (saving and not saving.done()) or (releases and self._store.is_purging):
@@ -289,7 +297,9 @@ class FlushedData:
 
     async def _save(self) -> None:
         """Moves the held notes into a new snapshot, and releases the rows. If that fails, it releases them without one."""
-        notes, prefixes, place = self._held(), frozenset(self._store.held), self._directory / secrets.token_hex(6)
+        notes = self._held()
+        prefixes = frozenset(self._store.held)
+        place = self._directory / secrets.token_hex(6)
         try:
             if notes and await self._write_snapshot(notes, place / SNAPSHOT):
                 for note in filter(self._is_wanted, notes):
@@ -311,7 +321,9 @@ class FlushedData:
 
     async def _write_snapshot(self, notes: list[FlushNote], snapshot: Path) -> bool:
         """Returns False if all of these notes were erased meanwhile."""
-        engine, space, copied = self._engine, self._space, self._btree_copy_bytes()
+        engine = self._engine
+        space = self._space
+        copied = self._btree_copy_bytes()
         if sum(note.size_bytes for note in notes) > self._store.live_bytes and not lacks_room(space, copied):
             await self._run(await self._run(partial(engine.begin_snapshot, snapshot), after_flush=True))
         else:

@@ -63,7 +63,8 @@ class GossipSocket:
         self._loop.add_reader(sock.fileno(), self._read)
 
     def close(self) -> None:
-        sock, self._socket = self._socket, None
+        sock = self._socket
+        self._socket = None
         if sock is not None:
             self._loop.remove_reader(sock.fileno())
             sock.close()

@@ -23,7 +23,8 @@ BEATS_PER_TIMEOUT = 4  # systemd's watchdog then tolerates a few that are late o
 
 def beat_for_systemd() -> None:
     """Sends heartbeats for as long as the event loop runs, if the unit has `WatchdogSec=` and this is its main process."""
-    address, timeout_s = systemd.notify_address(), systemd.watchdog_timeout_s()
+    address = systemd.notify_address()
+    timeout_s = systemd.watchdog_timeout_s()
     if address and timeout_s:
         # The socket stays open, because a node that has run out of file descriptors does not hang.
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

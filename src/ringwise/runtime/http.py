@@ -208,7 +208,8 @@ class HttpServer:
         self._sites = sites
         self._congested = congested
         self.loop = loop
-        self._node, self._clients = node, clients or Clients()
+        self._node = node
+        self._clients = clients or Clients()
         self._turn, self._admission = turn, self._clients.admission_at(node)
         self._tls = tls
         self.limits = limits
@@ -249,7 +250,8 @@ class HttpServer:
             task.add_done_callback(self._handshakes.discard)
 
     async def _connect(self, accepted: Accepted) -> None:
-        protocol, sock = partial(self._server, accepted.opened_ms), accepted.socket
+        protocol = partial(self._server, accepted.opened_ms)
+        sock = accepted.socket
         timeout_s = self.limits.handshake_timeout_s if self._tls is not None else None
         try:
             await self.loop.connect_accepted_socket(protocol, sock, ssl=self._tls, ssl_handshake_timeout=timeout_s)
@@ -335,7 +337,9 @@ class HttpServer:
 
     async def _log_in(self, request: web.BaseRequest) -> Rights:
         """Checks the password; raises Refusal. A load balancer needs none on the paths that are open to it, and is nobody."""
-        node, clients, document = self._node, self._clients, self._node.topology.document
+        node = self._node
+        clients = self._clients
+        document = self._node.topology.document
         needs_no_login = clients.needs_no_login(node)
         login = None if needs_no_login and not (document and document.users) else credentials_of(request.headers)
         if login is None:
@@ -393,7 +397,8 @@ class _Permit:
     __slots__ = ("_admitted", "_match", "_server", "patience")
 
     def __init__(self, server: HttpServer, match: Match, patience: Patience) -> None:
-        self._server, self._match = server, match
+        self._server = server
+        self._match = match
         self.patience = patience
         self._admitted: asyncio.Future[None] | None = None
 
@@ -454,7 +459,8 @@ class _Memory:
 
     def _has_room(self, size: int) -> bool:
         """Large requests keep out no small ones. And one that is nearly alone may be of any size, as many siblings are."""
-        taken, limit = self._server._memory_bytes, self._server.limits.memory_bytes_max
+        taken = self._server._memory_bytes
+        limit = self._server.limits.memory_bytes_max
         return taken + size <= limit or self._bytes + size <= SMALL_BODY_BYTES or taken - self._bytes <= limit // 16
 
     def _cut_off(self) -> bool:

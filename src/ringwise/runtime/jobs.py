@@ -250,7 +250,9 @@ class NodeJobs:
         try:
             begin = partial(begin_snapshot, directory, backup, node.name, node.id, self._data_dir)
             snapshot, previous = await self._run(begin)
-            self._snapshot, self._is_verified, self._finished_s = snapshot, False, math.inf
+            self._snapshot = snapshot
+            self._is_verified = False
+            self._finished_s = math.inf
             if await self._run(partial(can_link, self._data_dir / TOPOLOGY_FILE, snapshot)):
                 document = await self._take_snapshot(backup, document, snapshot, previous)
             else:  # no flush waits for the copying
@@ -379,11 +381,13 @@ class NodeJobs:
 
     async def _verify(self, document: Document, job: Job) -> None:
         await self._run(lambda: None, after_flush=True)
-        store, hashed = self._store, prefixes_of(document, caches=False)
+        store = self._store
+        hashed = prefixes_of(document, caches=False)
         if 0 in store.tree.ready:  # as after a restart
             verification = Verification(self._engine, hashed)
             await self._read_all(job, verification, 0.0)
-            records, root = verification.records, verification.root
+            records = verification.records
+            root = verification.root
         else:  # S9: the flush has stored exactly the records of these summaries
             records = total(filter(None, (store.counts(prefix, b"") for prefix in hashed))).records
             root = store.tree.root(bytes(store.tree.ready))

@@ -86,7 +86,9 @@ class KernelSync:
     ) -> None:
         """`syscall` replaces that of the C library, for a simulated kernel."""
         self._syscall = syscall
-        self._loop, self._enter_turn, self._fail = loop, enter_turn, fail
+        self._loop = loop
+        self._enter_turn = enter_turn
+        self._fail = fail
         self._context: _Context | None = None
         self._is_off = False
         self._running: tuple[OsFile, SyncDone] | None = None
@@ -112,7 +114,8 @@ class KernelSync:
 
     def _finish(self, context: _Context) -> None:
         assert self._running is not None
-        (file, done), self._running = self._running, None
+        (file, done) = self._running
+        self._running = None
         file.syncs.end(file.descriptor)
         try:
             self._enter_turn()

@@ -32,7 +32,8 @@ class Pace:
     def holds_back(self, is_congested: bool, now_ms: float) -> bool:
         """Whether clients that send much have to wait."""
         if self._began_ms is not None and not is_congested:
-            self._rests_until_ms, self._began_ms = now_ms + min(now_ms - self._began_ms, REST_MS_MAX), None
+            self._rests_until_ms = now_ms + min(now_ms - self._began_ms, REST_MS_MAX)
+            self._began_ms = None
         return is_congested or now_ms < self._rests_until_ms
 
     @property
@@ -67,11 +68,14 @@ class HeapReserve:
 
     def fill(self) -> None:
         """The block is freed first, so that the node can use it meanwhile. The system changes no byte that is in use."""
-        libc, address, size = self._libc, ctypes.c_void_p, ctypes.c_size_t
+        libc = self._libc
+        address = ctypes.c_void_p
+        size = ctypes.c_size_t
         libc.malloc.restype = libc.sbrk.restype = address
         block = libc.malloc(size(RESERVE_BYTES)) or 0
         libc.free(address(block))
-        start, end = block - block % PAGE_BYTES, block + RESERVE_BYTES - _PIECE_BYTES
+        start = block - block % PAGE_BYTES
+        end = block + RESERVE_BYTES - _PIECE_BYTES
         for at in range(start, end, _PIECE_BYTES) if 0 < block < (libc.sbrk(size(0)) or 0) else ():
             if libc.madvise(address(at), size(_PIECE_BYTES), _MADV_POPULATE_WRITE):
                 return  # the heap has shrunk, or Linux is older than 5.14

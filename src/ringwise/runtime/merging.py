@@ -58,7 +58,8 @@ class MergeProcess:
 
     def close(self) -> None:
         """Ends the process."""
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         self._loaded_functions.clear()
         if process is not None:
             process.kill()

@@ -209,14 +209,17 @@ class NodeMetrics(Collector):
         yield _histogram("ringwise_command_duration_seconds", self.server.durations, "kind")
 
     def _requests(self) -> dict[str, Value]:
-        node, clients, http = self.node, self.server.clients, self.http
+        node = self.node
+        clients = self.server.clients
+        http = self.http
         document = node.topology.document
         cluster = document.cluster.hex() if document is not None else ""
         conditions = {(each.name, "severe" if each.severe else "warning"): 1 for each in node.conditions.all()}
         families: Counter[str] = Counter()
         for name, count in clients.commands_by_name().items():
             families[TABLE.commands[name].group if name in TABLE.commands else "unknown"] += count
-        hottest, admission = clients.hot_keys.most_used(NAMED_MAX, node.now.wall_ms), clients.admission_at(node)
+        hottest = clients.hot_keys.most_used(NAMED_MAX, node.now.wall_ms)
+        admission = clients.admission_at(node)
         return {
             "ringwise_build_info": By(("version", "python_version"), {(__version__, platform.python_version()): 1}),
             "ringwise_node_info": By(("node", "cluster"), {(node.name, cluster): 1}),
@@ -279,8 +282,12 @@ class NodeMetrics(Collector):
         }
 
     def _replication(self) -> dict[str, Value]:
-        node, document = self.node, self.node.topology.document
-        hints, repair, bootstrap, tombstones = node.hints, node.repair.tally, node.bootstrap, node.tombstones
+        node = self.node
+        document = self.node.topology.document
+        hints = node.hints
+        repair = node.repair.tally
+        bootstrap = node.bootstrap
+        tombstones = node.tombstones
         return {
             "ringwise_slot_moves_left": document.moves_left() if document is not None else 0,
             "ringwise_slot_moves_done": moves_made(document) if document is not None else 0,
@@ -316,14 +323,17 @@ class NodeMetrics(Collector):
         }
 
     def _resources(self) -> dict[str, Value]:
-        store, engine, backlog = self.store, self.engine, self.store.backlog
+        store = self.store
+        engine = self.engine
+        backlog = self.store.backlog
         memory = {
             "memtable": store.memtable_bytes,
             "record_cache": store.cache_bytes,
             "block_cache": engine.lsm.cache_bytes,
             "memory_buckets": sum(bucket.size_bytes for bucket in store.memory.buckets.values()),
         }
-        disk, jobs = shutil.disk_usage(self.data_dir), self.server.clients.jobs
+        disk = shutil.disk_usage(self.data_dir)
+        jobs = self.server.clients.jobs
         backups = jobs.last_backups if jobs is not None else LastBackups()
         backup_times = {
             kind: 0.0 if is_in_future(began_ms, self.node.now.wall_ms) else began_ms / 1000

@@ -40,7 +40,8 @@ class Overview:
 
     async def _gathered(self, rights: Rights, password: str | None) -> bytes | str:
         """The overview, or why there is none."""
-        document, user = self._node.topology.document, rights.name.decode("utf-8", "surrogateescape")
+        document = self._node.topology.document
+        user = rights.name.decode("utf-8", "surrogateescape")
         me = document.member(self._node.id) if document is not None else None
         try:
             if document is None or me is None:

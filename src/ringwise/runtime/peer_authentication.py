@@ -72,14 +72,16 @@ class PasswordAuthenticator:
             self._check_proofs()
         if not self.authenticated:
             return b""
-        frames, self._input = self._input, b""
+        frames = self._input
+        self._input = b""
         return frames
 
     def wrap(self, frames: bytes) -> bytes:
         return frames
 
     def data_to_send(self) -> bytes:
-        data, self._output = self._output, b""
+        data = self._output
+        self._output = b""
         return data
 
     def _read_nonce(self) -> bool:
@@ -88,7 +90,8 @@ class PasswordAuthenticator:
             raise NotAMember("it offers no proof that it knows the cluster's password; is its --password-file missing?")
         if len(self._input) < end:
             return False
-        peer_nonce, self._input = self._input[len(PREFIX) : end], self._input[end:]
+        peer_nonce = self._input[len(PREFIX) : end]
+        self._input = self._input[end:]
         self._nonces = self._nonce + peer_nonce if self._dials else peer_nonce + self._nonce
         return True
 

@@ -77,7 +77,8 @@ class Dialer:
 
     def note(self, hello: Hello) -> None:
         """This node answers at the seed."""
-        self.found, self.hello = hello.node, hello
+        self.found = hello.node
+        self.hello = hello
         self.failure = self.refusal = ""
 
     def peer(self) -> NodeId:
@@ -92,9 +93,11 @@ class Dialer:
         self._wake.set()
 
     def fail(self, reason: str) -> None:
-        self.found, self.hello = b"", None
+        self.found = b""
+        self.hello = None
         if reason != self.failure:
-            self.failure, self.refusal = reason, ""
+            self.failure = reason
+            self.refusal = ""
             self._peers.check_tried()
             self._peers.clear_refused(self)
             log.warning("peer_unreachable", address=address_text(self.address), reason=reason)
@@ -120,7 +123,8 @@ class Dialer:
 
     async def _run(self) -> None:
         while True:
-            address, self._detour = self._detour or self.address, None
+            address = self._detour or self.address
+            self._detour = None
             if self.expected is not None or not self._peers.is_settled(self.found):
                 await self._keep_link(address)
             self._wake.clear()
@@ -145,7 +149,8 @@ class Dialer:
             self.is_port_closed = False
             await self._link.closed.wait()
             if self._link.hello is not None:
-                self.found, self.hello = b"", None
+                self.found = b""
+                self.hello = None
             elif not self._link.is_probe:
                 self._was_turned_away = True
                 self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")

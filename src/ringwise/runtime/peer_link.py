@@ -88,7 +88,8 @@ class PeerLink(asyncio.Protocol):
 
     def flush(self) -> bool:
         """Sends all frames of the outbox with one write; False if the link is broken or its buffer full."""
-        frames, self.outbox = self.outbox, []
+        frames = self.outbox
+        self.outbox = []
         transport = self._transport
         if transport is None or self._is_full or transport.is_closing():  # `connection_lost` follows later
             return False
@@ -231,7 +232,8 @@ class PeerLink(asyncio.Protocol):
             self.abort()
 
     def end_probe(self) -> None:
-        self.is_probe, self.close_reason = True, "it has told who it is"
+        self.is_probe = True
+        self.close_reason = "it has told who it is"
         self.abort()
 
     def abort(self) -> None:
@@ -242,7 +244,8 @@ class PeerLink(asyncio.Protocol):
 
     def _authenticate(self, authenticator: Authenticator, data: bytes) -> bytes:
         """Returns the frames in `data`. Sends the Hello as soon as the peer has proved itself."""
-        transport, was_authenticated = self._transport, authenticator.authenticated
+        transport = self._transport
+        was_authenticated = authenticator.authenticated
         if transport is None or transport.is_closing():
             return b""
         try:

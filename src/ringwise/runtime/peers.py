@@ -125,7 +125,8 @@ class Peers:
         self._servers.append(
             await self.loop.create_server(self.make_link, listening_addresses(host), port, backlog=128)
         )
-        name, member = unix_socket_name(*address), self.node.member
+        name = unix_socket_name(*address)
+        member = self.node.member
         if name is None and shares_machine:
             name = unix_socket_name(member.host, member.peer_port, member.host)
         if name is not None:
@@ -185,7 +186,8 @@ class Peers:
                 dialer.note(hello)
                 is_probe = dialer in self._scouts or not self.needs_link(hello)
             elif dialer is not None and dialer.expected != hello.node:
-                reason, is_probe = f"another node answers there: {hello.name} {hello.node.hex()}", False
+                reason = f"another node answers there: {hello.name} {hello.node.hex()}"
+                is_probe = False
             else:
                 is_probe = hello.node == self.node.id
             if is_probe:
@@ -262,7 +264,8 @@ class Peers:
             peer = seed.peer()
             if peer in addresses:  # its link becomes that of the member, or makes room for it
                 if addresses[peer] == seed.address:
-                    seed.expected, self._dialers[peer] = peer, seed
+                    seed.expected = peer
+                    self._dialers[peer] = seed
                 else:
                     self._drop(seed)
                 self.seeds[index] = Dialer(self, seed.address, None, self._rng)

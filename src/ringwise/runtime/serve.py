@@ -127,7 +127,8 @@ def run(settings: Settings, gather: Gather | None = None) -> int:
 async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int | None:
     """Returns the exit code, or None if the node is to begin again on its emptied directory."""
     loop = asyncio.get_running_loop()
-    stop, signalled = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    signalled = asyncio.Event()
 
     def on_signal() -> None:
         stop.set()
@@ -198,7 +199,8 @@ class Process:
         member = member_of(settings, identity.node, host)
         one_thread = partial(ThreadWorker, loop, enter_turn, _fail, threads=1)
         self._credentials = credentials = Credentials(settings, member.public_host, one_thread)
-        tls, passwords = credentials.tls, None if credentials.admits_all else credentials.passwords
+        tls = credentials.tls
+        passwords = None if credentials.admits_all else credentials.passwords
         self._merger = Merger(ThreadWorker(loop, enter_turn, _fail, threads=1))
         self._worker = ThreadWorker(loop, enter_turn, _fail)
         self._readers = ThreadWorker(loop, enter_turn, _fail, threads=2 * READS_AT_ONCE)
@@ -337,13 +339,16 @@ class Process:
             loop, turn, node, registry, limits, clients, tls, self._is_congested, overview, sites
         )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
-        self._heap, self._pace, self._logged = HeapReserve(), Pace(), store.position
+        self._heap = HeapReserve()
+        self._pace = Pace()
+        self._logged = store.position
         self._set_aside_watch: asyncio.Task[None] | None = None
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
         """Opens the ports, and becomes a member of a cluster; raises StartError."""
-        settings, node = self._settings, self._node
+        settings = self._settings
+        node = self._node
         if node.replaced is not None:
             self._stop.set()  # `stop` says why
             return
@@ -464,7 +469,8 @@ class Process:
 
     async def _drain_forwarded(self, timeout_s: float) -> None:
         """Waits for the commands of other nodes' clients, which would get an error when the links close."""
-        left_ms, deadline_s = self._node.now.now_ms, self._loop.time() + timeout_s
+        left_ms = self._node.now.now_ms
+        deadline_s = self._loop.time() + timeout_s
         while self._loop.time() < deadline_s and not self._node.forward_receiver.is_drained(left_ms):
             await asyncio.sleep(0.01)
 
@@ -483,7 +489,8 @@ class Process:
 
     async def _open_shared_ports(self) -> None:
         """Waits until this node is ready: until then, the other processes of this host serve the clients."""
-        settings, deadline_s = self._settings, self._loop.time() + SHARED_PORTS_TIMEOUT_S
+        settings = self._settings
+        deadline_s = self._loop.time() + SHARED_PORTS_TIMEOUT_S
         while self._http.app.why_not_ready() is not None and self._loop.time() < deadline_s:
             if self._stop.is_set():
                 return
@@ -505,10 +512,12 @@ class Process:
         self._condition_log.update()
         self._server.resume_suspended()
         self._server.clients.slow_log.next_turn(self._node.now.now_ms)
-        logged, self._logged = self._logged, self._store.position
+        logged = self._logged
+        self._logged = self._store.position
         if self._logged - logged + self._server.unfinished_bytes >= LARGE_BYTES or self._pace.is_timing:
             self._watch_large_values(self._logged - logged)
-        topology, moves = self._node.topology, self._node.liveness.moves
+        topology = self._node.topology
+        moves = self._node.liveness.moves
         if topology.document is None or (topology.saved_epoch == self._epoch and moves == self._moves):
             return
         if self._admission.dials_members:
@@ -558,7 +567,8 @@ class Process:
     def _is_congested(self) -> bool:
         """Whether this node gets more than its peers or its flushes can handle. It does not wait for a flush that fails:
         writes go on until the memory is full, and are then refused with the reason."""
-        node, store = self._node, self._store
+        node = self._node
+        store = self._store
         return node.peers.congested(node.topology.slow) or (store.pressure > PRESSURE_MAX and not store.flush_fails)
 
     def _log_member_change(self, node: NodeId, before: State, after: State) -> None:

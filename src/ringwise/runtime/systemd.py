@@ -16,7 +16,8 @@ def notify_address() -> str:
 
 def watchdog_timeout_s() -> float:
     """Returns the unit's `WatchdogSec=`, or 0 if systemd does not watch this process."""
-    microseconds, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+    microseconds = os.environ.get("WATCHDOG_USEC", "")
+    own = str(os.getpid())
     return int(microseconds) / 1e6 if microseconds.isdecimal() and os.environ.get("WATCHDOG_PID", own) == own else 0.0
 
 

@@ -73,7 +73,8 @@ class _Rewound(io.RawIOBase):
     """A stream from its beginning, of which `head` has been read. A pipe cannot seek."""
 
     def __init__(self, head: bytes, rest: IO[bytes]) -> None:
-        self._head, self._rest = io.BytesIO(head), rest
+        self._head = io.BytesIO(head)
+        self._rest = rest
 
     def readable(self) -> bool:
         return True

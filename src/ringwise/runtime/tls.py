@@ -190,7 +190,8 @@ class Certificates:
 
         Returns whether an authority was removed. Then the peers that are linked have to prove themselves again.
         """
-        contents, authorities = self._read_files(), self._contexts.authorities
+        contents = self._read_files()
+        authorities = self._contexts.authorities
         try:
             if contents != self._contents:
                 self._renew(contents)

@@ -96,7 +96,8 @@ class Turn:
         self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._slice_timer: asyncio.TimerHandle | None = None
-        self._slice_ended_s, self._yields_until_ms = inf, 0.0
+        self._slice_ended_s = inf
+        self._yields_until_ms = 0.0
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
@@ -170,7 +171,8 @@ class Turn:
 
     def stop(self) -> None:
         """Stops the timers. An open turn still ends."""
-        self._stopped, self._set_for_ms = True, -inf
+        self._stopped = True
+        self._set_for_ms = -inf
         self._pause_check_ms = inf
         if self._busy_time is not None:
             self._busy_time.close()
@@ -201,7 +203,8 @@ class Turn:
         if due_ms < self._set_for_ms and self.began_ms < self._set_for_ms:
             self._set_timer(due_ms)
         if self._measurements:
-            measurements, self._measurements = self._measurements, []
+            measurements = self._measurements
+            self._measurements = []
             for measurement in measurements:
                 replies, began_ms, durations, weight = measurement
                 if None in replies:
@@ -213,7 +216,8 @@ class Turn:
         """The end of their turn sets the next time."""
         delay_ms = max(0.0, elapsed_ms() - self._timer_ms)
         self.lags.add(delay_ms / 1000)
-        self._timer, self._set_for_ms = None, inf
+        self._timer = None
+        self._set_for_ms = inf
         try:
             self.enter()
             self._note_load()
@@ -225,13 +229,15 @@ class Turn:
         self._gap_ends_ms = elapsed_ms() + TIMER_GAP_MS
 
     def _note_load(self) -> None:
-        (then_ms, busy_s), self._load_noted = self._load_noted, (self.began_ms, self.durations.sum_s)
+        (then_ms, busy_s) = self._load_noted
+        self._load_noted = (self.began_ms, self.durations.sum_s)
         self._background.budget.note_load((self.durations.sum_s - busy_s) * 1000, self.began_ms - then_ms)
 
     def _run_slice(self) -> None:
         self._slice_timer = None
         if self._yields_until_ms:  # once, so that long turns cannot keep all slices away
-            delay_ms, self._yields_until_ms = self._yields_until_ms - elapsed_ms(), 0.0
+            delay_ms = self._yields_until_ms - elapsed_ms()
+            self._yields_until_ms = 0.0
             if delay_ms > 0:
                 self._slice_timer = self._loop.call_later(delay_ms / 1000, self._run_slice_now)
                 return

@@ -32,7 +32,8 @@ class MediumSnapshot(Snapshot):
             if verification.damage:
                 raise DataLost(verification.damage[0])
         self.manifest = Manifest.of(NAME, node, document, verification)
-        self.path, self.document = Path(node.hex()), document
+        self.path = Path(node.hex())
+        self.document = document
 
     def open(self) -> ModelEngine:
         return ModelEngine(self._medium)
@@ -93,7 +94,8 @@ def load(backup: Backup, cluster: Cluster) -> None:
     cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
     records = list(records_in(backup))
     for node in cluster.nodes:
-        rows, batches = [], list[bytes]()
+        rows = []
+        batches = list[bytes]()
         for row_key, record in (
             (row_key, record) for slot, row_key, record in records if node.topology.stores(node.id, slot)
         ):

@@ -114,7 +114,8 @@ class Cluster:
     def owners(self, bucket_label: str, key: bytes) -> list[Machine]:
         """Returns the machines that own a key, in the order of its preference list."""
         node = self.nodes[0]
-        bucket, topology = node.buckets.find(bucket_label), node.topology
+        bucket = node.buckets.find(bucket_label)
+        topology = node.topology
         assert bucket is not None
         return [self.machine(topology.members[each].name) for each in topology.serving[bucket.slot_of(key)]]
 

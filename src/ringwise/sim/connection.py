@@ -115,7 +115,8 @@ class Connection:
         self._unread = self._unread or []
 
     def _resume(self) -> None:
-        unread, self._unread = self._unread, None
+        unread = self._unread
+        self._unread = None
         for data in unread or ():
             self._machine.later(0.0, self._machine.input, self._receive, data)
 
@@ -124,7 +125,8 @@ class Connection:
         self._machine.count_down("reply")
 
     def _closed(self) -> None:
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         if session is not None:
             session.closed()
             self._machine.connections.remove(self)

@@ -100,7 +100,8 @@ class CopySimulation(Simulation):
 
     def _disturb(self) -> None:
         """Other faults happen, and one node is in a crash loop, in which the power fails while it saves its marks."""
-        rng, now_ms = self._rng, self._scheduler.now_ms
+        rng = self._rng
+        now_ms = self._scheduler.now_ms
         nemesis = Nemesis(self.cluster, rng, self.scenario.power, FAULTS, self._members)
         nemesis.plan(now_ms, now_ms + FAULTS_MS, 3, 1)
         looping = rng.choice(self._members)
@@ -115,7 +116,8 @@ class CopySimulation(Simulation):
 
     def _move(self, old: Machine) -> None:
         """The old machine may vanish without a word, so that its links stand for a while."""
-        new, others = self._spares[0], [each for each in self._members if each is not old]
+        new = self._spares[0]
+        others = [each for each in self._members if each is not old]
         if self._rng.random() < 0.5:
             self.cluster.network.block(
                 {pair for each in others for pair in ((old.name, each.name), (each.name, old.name))}

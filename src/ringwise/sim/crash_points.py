@@ -82,7 +82,9 @@ class MemberChange(Simulation):
 
     def run(self) -> None:
         self.form()
-        cluster, scheduler, history = self.cluster, self._scheduler, self.history
+        cluster = self.cluster
+        scheduler = self._scheduler
+        history = self.history
         history.members_changed = True
         until_ms = scheduler.now_ms + WRITES_MS
         level = cluster.default_level
@@ -125,7 +127,8 @@ class MemberChange(Simulation):
         raise PowerFailure
 
     def _change(self, nemesis: Nemesis) -> Steps:
-        machine, spare = nemesis.losing, self.cluster.machines[-1]
+        machine = nemesis.losing
+        spare = self.cluster.machines[-1]
         changes = MemberChanges(self.cluster, self._rng, machine)
         match self._point.change:
             case "join":

@@ -85,7 +85,8 @@ class TornDisk:
         if name not in self._files:
             self.replace(name, data)
             return
-        content, is_torn = self._files[name], self.crash_at_overwrite == 1
+        content = self._files[name]
+        is_torn = self.crash_at_overwrite == 1
         self.crash_at_overwrite = max(0, self.crash_at_overwrite - 1)
         size = self._rng.randint(0, len(data.rstrip(b"\0"))) if is_torn or self.fail_syncs else len(data)
         content.bytes[:size] = data[:size]
@@ -119,7 +120,8 @@ class TornDisk:
         for _, content in sorted(self._files.items()):
             share = rng.random() ** 2
             for block in range(content.synced - content.synced % block_bytes, len(content.bytes), block_bytes):
-                start, end = max(block, content.synced), min(block + block_bytes, len(content.bytes))
+                start = max(block, content.synced)
+                end = min(block + block_bytes, len(content.bytes))
                 if rng.random() < share:
                     content.bytes[start:end] = bytes(end - start) if rng.random() < 0.5 else rng.randbytes(end - start)
 
@@ -155,7 +157,8 @@ class TornFile:
         self._life = disk._life
 
     def append(self, parts: Sequence[bytes]) -> None:
-        disk, data = self._disk, b"".join(parts)
+        disk = self._disk
+        data = b"".join(parts)
         self._check_process()
         if disk.fail_appends:
             self._content.bytes += data[: disk._rng.randint(0, len(data) - 1)]

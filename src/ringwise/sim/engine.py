@@ -270,7 +270,8 @@ class ModelWriter:
         medium = self._medium
         medium.write(self._records)
         medium.lost = self._engine.damage.lost
-        medium.position, medium.stamp = position, stamp
+        medium.position = position
+        medium.stamp = stamp
         medium.flushes += 1
 
     def abort(self) -> None:

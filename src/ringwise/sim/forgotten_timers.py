@@ -18,7 +18,8 @@ def forgotten_timers(node: Node) -> list[str]:
 
 def has_forgotten_phase(node: Node) -> bool:
     """After a turn: whether something is left for its end, although no phase is asked for (core/turn_end.py)."""
-    journal, replica = node._shared.journal, node.replica
+    journal = node._shared.journal
+    replica = node.replica
     batches = (
         node.writes.open,
         node.reads.open,

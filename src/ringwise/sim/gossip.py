@@ -48,7 +48,8 @@ def detect(nodes: int, seed: int, preset: Preset, loss: float, quiet_ms: float) 
     net = GossipNetwork(nodes, seed, preset, loss=loss)
     net.run(quiet_ms)
     node_seconds = nodes * quiet_ms / 1000
-    datagrams, sent_bytes = net.datagrams, net.sent_bytes + net.reliable_bytes
+    datagrams = net.datagrams
+    sent_bytes = net.sent_bytes + net.reliable_bytes
     victim = net.ids[net.rng.randrange(nodes)]
     net.kill(victim)
     killed_ms = net.now_ms

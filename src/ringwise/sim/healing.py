@@ -43,7 +43,8 @@ REPAIRS = 2
 
 class HealingSimulation(Simulation):
     def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
-        rng, self.kind = random.Random(seed), KINDS[seed % len(KINDS)]
+        rng = random.Random(seed)
+        self.kind = KINDS[seed % len(KINDS)]
         hosts, processes = (5, 1) if self.kind == "split" else rng.choice(((4, 1), (4, 1), (5, 1), (4, 2)))
         scenario = Scenario(
             hosts * processes,
@@ -63,7 +64,8 @@ class HealingSimulation(Simulation):
         self._is_writing = True
 
     def run(self) -> None:
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         with small_ring():
             self.form()
             self._expect(self._is_whole, "the members get no links")
@@ -91,7 +93,8 @@ class HealingSimulation(Simulation):
 
     def _strike(self, victims: list[Machine]) -> list[Machine]:
         """Returns the machines that may be given up."""
-        rng, machines = self._rng, self.cluster.machines
+        rng = self._rng
+        machines = self.cluster.machines
         others = [each for each in machines if each not in victims]
         self.history.faults += 1
         self.cluster.trace.event("nemesis", f"{self.kind}: {' '.join(each.name for each in victims)}")
@@ -145,7 +148,8 @@ class HealingSimulation(Simulation):
         last.start()
 
     def _disturb(self) -> None:
-        now_ms, running = self._scheduler.now_ms, [each for each in self.cluster.machines if each.up]
+        now_ms = self._scheduler.now_ms
+        running = [each for each in self.cluster.machines if each.up]
         nemesis = Nemesis(self.cluster, self._rng, self.scenario.power, FAULTS, running)
         nemesis.plan(now_ms, now_ms + FAULTS_MS, 2, 1)
         self._pass(FAULTS_MS)
@@ -171,7 +175,8 @@ class HealingSimulation(Simulation):
 
     def _is_whole(self) -> bool:
         """Returns whether exactly the machines that run are members, and have all their data."""
-        machines, nodes = self.cluster.members, self.cluster.nodes
+        machines = self.cluster.members
+        nodes = self.cluster.nodes
         return all(each.complete for each in machines) and all(
             node.topology.members.keys() == {each.id for each in nodes} and all(map(node.is_up, node.topology.members))
             for node in nodes

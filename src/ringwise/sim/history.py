@@ -75,7 +75,8 @@ class Operation:
             self.error = str(reply)
             self.outcome = "unknown" if self.error.startswith("UNKNOWN") else "refused"
         else:
-            self.outcome, self.reply = "ok", reply
+            self.outcome = "ok"
+            self.reply = reply
 
     def shares_owners(self, other: "Operation") -> bool:
         """Whether the quorums of the two are counted among the same owners, or one has a majority everywhere (R10)."""
@@ -244,7 +245,8 @@ class History:
                 operation.w *= operation.w > N // 2
             if self.copies_changed:  # numbers may be no majority any more, and `all` may be two
                 majority = 0 if operation.level.startswith("r=") else N // 2 + 1
-                operation.r, operation.w = min(operation.r, majority), min(operation.w, majority)
+                operation.r = min(operation.r, majority)
+                operation.w = min(operation.w, majority)
         for operation in self.with_fallbacks():
             if operation.kind == "set":
                 operation.sloppy_w = operation.sloppy_w or operation.w

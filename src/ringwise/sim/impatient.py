@@ -96,11 +96,14 @@ class ImpatientSimulation(Simulation):
                 self.violations += check_late_write(key.first, key.second, reading)
 
     def _run_round(self) -> None:
-        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        cluster = self.cluster
+        scheduler = self._scheduler
+        rng = self._rng
         keys, (first, second, third) = self._new_keys()
         self._ask([(key.name, PREPARATIONS[key.kind], "all") for key in keys])
         nemesis = Nemesis(cluster, rng, False)
-        self._frozen, self._short_pauses = None, []
+        self._frozen = None
+        self._short_pauses = []
         self._links_fail = rng.random() < 0.2
         if self._links_fail:
             scheduler.after(LEAD_MS, nemesis.begin, nemesis.drift_apart([first, third], ROUND_MS / 2))
@@ -131,7 +134,8 @@ class ImpatientSimulation(Simulation):
         return _Key(name, kind, self._rng.choice(FIRST_WRITES[kind]), self._rng.choice(SECOND_WRITES[kind]))
 
     def _plan_fault(self, nemesis: Nemesis, victim: Machine, after_ms: float) -> None:
-        kind, timeout_ms = self._rng.choice(FAULTS), self.cluster.config.request_timeout_ms
+        kind = self._rng.choice(FAULTS)
+        timeout_ms = self.cluster.config.request_timeout_ms
         self._links_fail |= kind in LINK_FAULTS
         if kind == "long pause":
             self._frozen = victim if after_ms == LEAD_MS else self._frozen

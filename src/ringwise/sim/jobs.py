@@ -62,7 +62,8 @@ class JobSimulation(Simulation):
 
     def _run(self) -> None:
         """All keys have the same first owner, which gets what other nodes forward. Most faults hit that one."""
-        rng, operations = self._rng, self.history.operations
+        rng = self._rng
+        operations = self.history.operations
         names = (f"{self._bucket}:queue:{number}".encode() for number in count())
         first, *others = self.cluster.owners(self._bucket, next(names))
         keys = (key for key in names if self.cluster.owners(self._bucket, key)[0] is first)
@@ -80,8 +81,11 @@ class JobSimulation(Simulation):
 
     def _work(self, takes: dict[bytes, str], victim: Machine) -> None:
         """One fault, until all nodes reach each other again."""
-        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
-        from_ms, nemesis = scheduler.now_ms, Nemesis(cluster, rng, False)
+        cluster = self.cluster
+        scheduler = self._scheduler
+        rng = self._rng
+        from_ms = scheduler.now_ms
+        nemesis = Nemesis(cluster, rng, False)
         nemesis.strike(victim, ("cut", "cut", "crash"))
         for key, words in takes.items():
             for within_ms in [BURST_MS] * BURST_TAKES + [WORK_MS] * TAKES:

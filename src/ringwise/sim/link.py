@@ -25,10 +25,12 @@ class MemoryLink:
         self.read = FrameReader(decode).feed  # makes messages of the bytes that were sent from here
 
     def pair_with(self, other: Self) -> None:
-        self.other, other.other = other, self
+        self.other = other
+        other.other = self
 
     def flush(self) -> bool:
-        frames, self.outbox = self.outbox, []
+        frames = self.outbox
+        self.outbox = []
         if self.up:
             self.wire += frames
         return self.up
@@ -44,5 +46,6 @@ class MemoryLink:
 
     def take(self) -> list[Message]:
         """Empties the wire, and returns its messages."""
-        frames, self.wire = self.wire, []
+        frames = self.wire
+        self.wire = []
         return self.read(b"".join(frames))

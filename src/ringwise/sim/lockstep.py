@@ -73,7 +73,8 @@ class LockstepCluster(ABC, Generic[S]):
             if other is not node:
                 self.cut(node, other)
         self.wall_ms += 1
-        index, document = self.nodes.index(node), node.topology.document
+        index = self.nodes.index(node)
+        document = node.topology.document
         assert document is not None
         moved = msgspec.structs.replace(node.member, peer_port=peer_port)
         self.nodes[index] = self.by_id[node.id] = self._start(moved, document, self.stores[index])
@@ -163,7 +164,8 @@ class LockstepCluster(ABC, Generic[S]):
         for node in self.nodes:
             if not node.liveness.datagrams:
                 continue
-            packets, node.liveness.datagrams[:] = node.liveness.datagrams[:], []
+            packets = node.liveness.datagrams[:]
+            node.liveness.datagrams[:] = []
             for packet in packets:
                 link = self.links.get((node.id, packet.to))
                 if self.udp and link is not None and link.up:

@@ -179,7 +179,9 @@ class Machine:
         self._slicing = False
         self._has_moved = False  # The document has another address for it, and it has not proposed its own yet.
         self._dialing = True  # it has not tried its links to all members yet
-        self._timer_ms, self._gap_ends_ms, self._timer_runs = inf, 0.0, 0
+        self._timer_ms = inf
+        self._gap_ends_ms = 0.0
+        self._timer_runs = 0
 
     @property
     def node(self) -> WitnessedNode | None:
@@ -240,7 +242,9 @@ class Machine:
         self.lose_disk(seed)
         self.disk.copy_from(image.disk)
         self.medium = copy.deepcopy(image.medium)
-        self.member_name, self.runs_copy, self.spare = image.member_name, is_copy, False
+        self.member_name = image.member_name
+        self.runs_copy = is_copy
+        self.spare = False
 
     def join(self, seed: str) -> None:
         """Start a spare machine with an empty disk. It asks `seed` to join."""
@@ -264,8 +268,10 @@ class Machine:
                 now_ms = self.world.scheduler.now_ms
                 if self.node.note_gap(now_ms, now_ms - self._paused_ms) and self._turn_open:
                     self._tell_time()
-            outputs, self._delayed_outputs = self._delayed_outputs, []
-            inputs, self._delayed_inputs = self._delayed_inputs, []
+            outputs = self._delayed_outputs
+            self._delayed_outputs = []
+            inputs = self._delayed_inputs
+            self._delayed_inputs = []
             for call, arguments in outputs:
                 self.output(call, *arguments)
             for call, arguments in inputs:
@@ -347,7 +353,8 @@ class Machine:
 
     def _end_turn(self) -> None:
         self._turn_open = False
-        node, world = self._node, self.world
+        node = self._node
+        world = self.world
         node.end_turn()
         assert not has_forgotten_phase(node)
         if node.begins_again:
@@ -358,7 +365,8 @@ class Machine:
             self._give_up(node.copy_guard.verdict)
             return
         self._set_timer()
-        packets, node.liveness.datagrams = node.liveness.datagrams, []
+        packets = node.liveness.datagrams
+        node.liveness.datagrams = []
         for packet in packets:
             assert packet.address is not None
             world.network.datagram(self, self._at(packet.address.host, packet.address.peer_port), packet.payload)
@@ -398,7 +406,9 @@ class Machine:
 
     def _boot(self) -> None:
         """Start as `runtime` does: identity, store, topology, node, timers."""
-        world, rng, disk = self.world, self._rng, self.disk
+        world = self.world
+        rng = self._rng
+        disk = self.disk
         self._identity = identity = open_identity(disk, self.member_name, rng.randbytes)
         identity.check_log()
         self._worker = VirtualWorker(self.later, rng, lambda: self.work_ms * rng.uniform(0.2, 2.0), self.begin_turn)
@@ -516,7 +526,8 @@ class Machine:
             else:
                 self._end("killed, since it does not stop", False)
             return
-        node, store = self._node, self._node.store
+        node = self._node
+        store = self._node.store
         if not store.failed:
             log_end = store.close()
             if not (node.loader.damaged or node.dots.retired):
@@ -629,7 +640,8 @@ class Machine:
 
     def _join(self) -> None:
         """Ask to join the cluster, until there is a topology."""
-        now_ms, link = self.world.scheduler.now_ms, self._links.get(self.seed)
+        now_ms = self.world.scheduler.now_ms
+        link = self._links.get(self.seed)
         if not self._node.topology.epoch and link is not None and now_ms - self._join_ms >= JOIN_PAUSE_MS:
             self._join_ms = now_ms
             link.outbox.append(encode(Join(self._node.member)))

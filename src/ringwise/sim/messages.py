@@ -36,7 +36,9 @@ class Subscriber:
     """A connection that listens to all channels until it ends."""
 
     def __init__(self, machine: Machine, kind: type[Session] = Session) -> None:
-        self.machine, self.number, self.open = machine, 0, deque[list[Operation]]()
+        self.machine = machine
+        self.number = 0
+        self.open = deque[list[Operation]]()
         self.got: defaultdict[bytes, list[bytes]] = defaultdict(list)  # by channel
         self.is_confirmed = self.has_ended = False
         self._replies = hiredis.Reader()
@@ -67,7 +69,10 @@ class Messages:
     """Key events have to be on."""
 
     def __init__(self, cluster: Cluster, rng: random.Random, buckets: Sequence[str]) -> None:
-        self._cluster, self._scheduler, self._rng, self._buckets = cluster, cluster.scheduler, rng, buckets
+        self._cluster = cluster
+        self._scheduler = cluster.scheduler
+        self._rng = rng
+        self._buckets = buckets
         self._numbers = count(1)
         self._subscribers: list[Subscriber] = []
         self._unchecked: list[bytes] = []  # keys
@@ -96,7 +101,8 @@ class Messages:
 
     def _take_operations(self) -> list[list[Operation]]:
         """Those of each key since the last call."""
-        keys, self._unchecked = self._unchecked, []
+        keys = self._unchecked
+        self._unchecked = []
         by_key = ([each for each in self._cluster.history.operations if each.key == key] for key in keys)
         return list(filter(None, by_key))
 
@@ -117,7 +123,8 @@ class Messages:
     def _plan_commands(self, machines: Sequence[Machine], until_ms: float) -> None:
         for kind in COMMANDS:
             for form, level in (("%d", "default"), ("{%d}x", "default"), ("%d", "linearizable")):
-                key, changes = self._key(kind, form), self._rng.choice(CHANGES)
+                key = self._key(kind, form)
+                changes = self._rng.choice(CHANGES)
                 for _ in range(CLIENTS):
                     at_ms = self._rng.uniform(self._scheduler.now_ms, until_ms)
                     self._scheduler.at(at_ms, self._send, self._rng.choice(machines), kind, key, level, changes)
@@ -156,7 +163,8 @@ class Messages:
         ports = [Subscriber(each, ClusterSession) for each in self._members_of_a_datacenter()]
         subscribers = self._listening()
         self._scheduler.run_until(lambda: all(each.is_confirmed for each in subscribers + ports), ASK_TIMEOUT_MS)
-        machines, network = self._members_of_a_datacenter(), self._cluster.network
+        machines = self._members_of_a_datacenter()
+        network = self._cluster.network
         network.remote = self._rng.choice(machines).name  # so messages overtake each other
         self._plan_commands(machines, self._scheduler.now_ms + CALM_MS)
         self._wait(CALM_MS)
@@ -173,7 +181,8 @@ class Messages:
     # -- expiries
 
     def _run_restarts(self) -> list[Violation]:
-        rng, members = self._rng, self._cluster.members
+        rng = self._rng
+        members = self._cluster.members
         for machine in rng.sample(members, min(RESTARTS, len(members) - 1)):
             for _ in range(LEASES):
                 self._plan_lease()
@@ -197,8 +206,11 @@ class Messages:
 
     def _plan_lease(self) -> None:
         """Some keys lose their time to live, well before its end by any clock."""
-        cluster, rng, key = self._cluster, self._rng, self._key("lease")
-        after_ms, lives_ms = rng.uniform(0, RESTART_MS), rng.randint(1, int(RESTART_MS))
+        cluster = self._cluster
+        rng = self._rng
+        key = self._key("lease")
+        after_ms = rng.uniform(0, RESTART_MS)
+        lives_ms = rng.randint(1, int(RESTART_MS))
         words = f"SET 1 PX {lives_ms}" + rng.choice(("", "", " NX"))
         self._scheduler.after(after_ms, send_anywhere, cluster, rng, key, words, "default")
         if lives_ms > 0.6 * RESTART_MS:

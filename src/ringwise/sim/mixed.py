@@ -100,7 +100,8 @@ class MixedSimulation(Simulation):
             seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
         )  # in the races
         keeping = [name for name in self._buckets if name != MEMORY] + [GROUPED] * self._grouped
-        self._keeping, self._extras = keeping, extras_of(seed)
+        self._keeping = keeping
+        self._extras = extras_of(seed)
         self._races = Races(self.cluster, random.Random(-seed), keeping, self._ordered, "patches" in self._extras)
         self._messages = Messages(self.cluster, rng, keeping) if "messages" in self._extras else None
         self._texts: list[bytes] = []
@@ -173,7 +174,9 @@ class MixedSimulation(Simulation):
             self.cluster.change_buckets(partial(with_key_events, setting="AK"))
 
     def _work(self) -> None:
-        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        cluster = self.cluster
+        scheduler = self._scheduler
+        rng = self._rng
         from_ms = scheduler.now_ms + CALM_MS
         until_ms = from_ms + FAULTS_MS
         for number in range(KEYS):
@@ -200,7 +203,8 @@ class MixedSimulation(Simulation):
         scheduler.run(until_ms + AFTER_MS)
 
     def _settle(self) -> None:
-        cluster, scheduler = self.cluster, self._scheduler
+        cluster = self.cluster
+        scheduler = self._scheduler
         cluster.network.send_buffer_bytes_max = Scenario.send_buffer_bytes_max  # a tiny one loses frames: a fault
 
         def left() -> list[str]:
@@ -255,7 +259,9 @@ class MixedSimulation(Simulation):
 
     def _race(self) -> None:
         """No fault is active any more, but slots may move, or one node is down."""
-        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        cluster = self.cluster
+        scheduler = self._scheduler
+        rng = self._rng
         if self.scenario.spares:
             Nemesis(cluster, rng, False).begin(MemberChanges(cluster, rng, None).draw())
         elif self._has_one_down:
@@ -276,7 +282,8 @@ class MixedSimulation(Simulation):
         self._check_races(has_faults=False)
 
     def _check_races(self, has_faults: bool) -> None:
-        scheduler, operations = self._scheduler, self.history.operations
+        scheduler = self._scheduler
+        operations = self.history.operations
         for _ in range(READ_ATTEMPTS):
             scheduler.run_until(lambda: all(each.outcome != "open" for each in operations), SETTLE_TIMEOUT_MS)
             if not self._races.read():
@@ -304,7 +311,8 @@ class MixedSimulation(Simulation):
 
 def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[bytes, Operation]:
     """Reads the keys of a bucket, and again those that fail."""
-    scheduler, readings = cluster.scheduler, dict[bytes, Operation]()
+    scheduler = cluster.scheduler
+    readings = dict[bytes, Operation]()
     for attempt in range(READ_ATTEMPTS):
         if unread := [key for key in keys if key not in readings or readings[key].outcome != "ok"]:
             scheduler.run(scheduler.now_ms + READ_PAUSE_MS * bool(attempt))
@@ -320,10 +328,13 @@ class RaceSimulation(MixedSimulation):
     def __init__(self, seed: int, write: Callable[[str], None] | None = None, across: bool = False) -> None:
         super().__init__(seed, write)
         self.command = self.command.replace("--mixed", "--across" if across else "--races")
-        self._backups, self._races.crosses = None, across
+        self._backups = None
+        self._races.crosses = across
 
     def _run(self) -> None:
-        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        cluster = self.cluster
+        scheduler = self._scheduler
+        rng = self._rng
         nemesis = Nemesis(cluster, rng, self.scenario.power)
         changes = MemberChanges(cluster, rng, nemesis.losing)
         for _ in range(2 * self.scenario.spares):

@@ -72,7 +72,9 @@ class Pipeline:
         An @ in the words stands for the key, which otherwise follows the first word. Commands with ; between them are one
         operation. Its reply is the list of their replies, unless the last one is an error.
         """
-        self._scheduler, self._then, history = cluster.scheduler, then, cluster.history.operations
+        self._scheduler = cluster.scheduler
+        self._then = then
+        history = cluster.history.operations
         self._replies = hiredis.Reader()
         self._received: list[object] = []  # for the first open operation
         self.number = len(history)
@@ -108,7 +110,8 @@ class Pipeline:
                 self._selected = reply
                 continue
             self._received.append(reply)
-            (operation,), (_level, *replies) = self.open[0], self._received
+            (operation,) = self.open[0]
+            (_level, *replies) = self._received
             if len(replies) > operation.command.count(";"):
                 reply = (_error_in(reply) or replies) if len(replies) > 1 else reply
                 # A new node may not know the bucket yet. Then the command went to another one.
@@ -122,7 +125,8 @@ class Pipeline:
     def disconnected(self, connection: Connection, reason: str) -> None:
         while self.open:
             for operation in self.open.popleft():
-                operation.outcome, operation.error = "unknown", reason
+                operation.outcome = "unknown"
+                operation.error = reason
 
 
 def send_anywhere(cluster: Cluster, rng: random.Random, key: bytes, words: str, level: str) -> None:

@@ -235,7 +235,8 @@ class Nemesis:
 
     def _strike(self, machine: Machine, kind: str) -> Fault:
         """The machine has just been paused. Mostly, the fault lasts longer than a reservation."""
-        name, duration_ms = machine.name, self._between(0.9, 2.8) * self._cluster.config.request_timeout_ms
+        name = machine.name
+        duration_ms = self._between(0.9, 2.8) * self._cluster.config.request_timeout_ms
         if kind == "pause":
             yield f"{name} is paused within its work", duration_ms
             machine.resume()
@@ -257,7 +258,8 @@ class Nemesis:
         yield from self.slow_down_disk(self._any(), self._rng.choice((30.0, 200.0, 1_500.0)))
 
     def slow_down_disk(self, machine: Machine, work_ms: float) -> Fault:
-        usual_ms, machine.work_ms = machine.work_ms, work_ms
+        usual_ms = machine.work_ms
+        machine.work_ms = work_ms
         yield f"the disk of {machine.name} takes {machine.work_ms:.0f} ms", self._between(1_000, 8_000)
         machine.work_ms = usual_ms
 
@@ -291,7 +293,8 @@ class Nemesis:
 
     def damage_pages(self) -> Fault:
         """Flush, and damage or remove some pages that heads need (S4). When others go depends on Python's collector."""
-        machine, medium = self.losing, self.losing.medium
+        machine = self.losing
+        medium = self.losing.medium
         if machine.node is not None:
             machine.input(machine.node.store.checkpoint, lambda: None, lambda _: None)
         yield "", self._between(50, 500)
@@ -336,7 +339,8 @@ class Nemesis:
         """Let a clock jump by more than the maximum offset (V7), and set it right later."""
         machine = self._any()
         step_ms = self._rng.choice((-1, 1)) * self._rng.randint(JUMP_MS_MIN, JUMP_MS_MAX)
-        usual_ms, machine.skew_ms = machine.skew_ms, machine.skew_ms + step_ms
+        usual_ms = machine.skew_ms
+        machine.skew_ms = machine.skew_ms + step_ms
         self._history.skews_ms.append(machine.skew_ms)
         yield f"the clock of {machine.name} jumps by {step_ms / 1000:.0f} s", self._between(500, 8_000)
         machine.skew_ms = usual_ms

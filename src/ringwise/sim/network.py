@@ -130,7 +130,8 @@ class Network:
         if not acceptor.up or self._is_cut(dialler, acceptor):
             dialler.dial_failed(acceptor.name, is_refused=not self._is_cut(dialler, acceptor))
             return
-        here, there = LinkEnd(self, dialler, True), LinkEnd(self, acceptor, False)
+        here = LinkEnd(self, dialler, True)
+        there = LinkEnd(self, acceptor, False)
         here.pair_with(there)
         self.ends += (here, there)
         acceptor.connected(there)
@@ -200,7 +201,8 @@ class Network:
         self._trace.event(direction[0], f"reaches {direction[1]} again")
         for end in self.ends:
             if end.wire and (end.host.name, end.other.host.name) == direction:
-                frames, end.wire = end.wire, []
+                frames = end.wire
+                end.wire = []
                 self._deliver_in_order(end, frames)
                 end._greeted_ms = end._last_ms  # the first frame may be among them
 
@@ -271,7 +273,8 @@ class Network:
     def datagram(self, sender: Host, receiver: Host, payload: bytes) -> None:
         """Send a datagram. Its delay is random, so later ones often overtake it."""
         self._trace.event(sender.name, "", payload)
-        quality, random = self.quality, self._rng.random
+        quality = self.quality
+        random = self._rng.random
         if self.blocked or quality is not self.usual_quality:
             self.disturbed_ms = self._scheduler.now_ms
         copies = 2 if random() < quality.datagram_duplicate else 1

@@ -133,8 +133,11 @@ class Races:
     ) -> None:
         """`ordered`: those of the buckets whose conditions need no agreement. `edits`: more races change parts of strings."""
         self._games = ACCOUNTS, TEXTS, QUEUE, *[EDITS] * (2 * edits)
-        self._cluster, self._scheduler, self._rng = cluster, cluster.scheduler, rng
-        self._buckets, self._ordered = [name for name in buckets if name != GROUPED], ordered
+        self._cluster = cluster
+        self._scheduler = cluster.scheduler
+        self._rng = rng
+        self._buckets = [name for name in buckets if name != GROUPED]
+        self._ordered = ordered
         self._has_grouped = GROUPED in buckets
         self._numbers = count(1)
         self.crosses = False  # the keys of a race are in different groups
@@ -173,7 +176,8 @@ class Races:
     def plan_sequence(self, remote: Machine) -> None:
         """Plain SETs through any node, each followed by an update through a remote one. Each SET overlaps a step of the remote
         node, which often changes nothing."""
-        rng, scheduler = self._rng, self._scheduler
+        rng = self._rng
+        scheduler = self._scheduler
         key = self._key(rng.choice(self._buckets), rng.choice(("%d", "{%d}", "{%d}x")))
         self._unchecked[key] = STRING, "default", remote.datacenter
 
@@ -202,7 +206,8 @@ class Races:
 
     def check(self, has_faults: bool) -> list[Violation]:
         """Of the races since the last call."""
-        by_key, self._unchecked = self._operations(), {}
+        by_key = self._operations()
+        self._unchecked = {}
         return [found for each in by_key.values() if each for found in check_serial_order(each, has_faults)]
 
     def _operations(self) -> dict[bytes, list[Operation]]:

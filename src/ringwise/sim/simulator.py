@@ -93,7 +93,9 @@ class Simulation:
         self._acknowledged = 0
 
     def run(self) -> None:
-        cluster, scheduler, scenario = self.cluster, self._scheduler, self.scenario
+        cluster = self.cluster
+        scheduler = self._scheduler
+        scenario = self.scenario
         self.form()
         for number, settings in SETTINGS.items() if scenario.mix.policies else ():
             cluster.change_buckets(partial(bucket_rules.change, label=str(number), settings=settings))
@@ -124,7 +126,9 @@ class Simulation:
 
     def _check(self, workload: Workload, nemesis: Nemesis) -> None:
         """Check the cluster, and then its replies. Reads at `all` repair differences, so the checks of the cluster come first."""
-        cluster, keys, faults = self.cluster, workload.keys, set(self.scenario.faults)
+        cluster = self.cluster
+        keys = workload.keys
+        faults = set(self.scenario.faults)
         if self.history.emptied_ms:  # first, because the hints for a lost node wait for the one that replaces it
             self.violations += check_bootstrap(cluster, nemesis.losing)
         if self.scenario.spares:

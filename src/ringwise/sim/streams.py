@@ -20,11 +20,13 @@ class Streams:
     """One stream has the ids of the clock. In another one, both sides of a partition make the same."""
 
     def __init__(self, cluster: Cluster, rng: random.Random, bucket: str) -> None:
-        self._cluster, self._rng = cluster, rng
+        self._cluster = cluster
+        self._rng = rng
         self._ids = {f"{bucket}:log:clock".encode(): "*", f"{bucket}:log:twins".encode(): "1-*"}
 
     def plan(self, until_ms: float) -> None:
-        scheduler, rng = self._cluster.scheduler, self._rng
+        scheduler = self._cluster.scheduler
+        rng = self._rng
         for key, id_ in self._ids.items():
             self._send(key, _CREATE)
             for number in range(COMMANDS):

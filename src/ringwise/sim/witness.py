@@ -178,7 +178,8 @@ class Witness:
                 self._report(key, f"{show_dot(dot)} names two writes: {first.value!r} and {sibling.value!r} (V2)")
 
     def _add_version(self, key: bytes, version: Version) -> None:
-        versions, dot = self.keys[key], version.dot
+        versions = self.keys[key]
+        dot = version.dot
         version.collected = dict(versions.collected)
         first = versions.by_dot.get(dot)
         if first is not None:

@@ -188,7 +188,8 @@ class Client:
         """Send one to three commands, the first of them about this key, unless the client still waits for replies."""
         if self.open:
             return
-        rng, workload = self._rng, self._workload
+        rng = self._rng
+        workload = self._workload
         if rng.random() < MOVES:
             self.leave()
         if self._connection is None:
@@ -234,7 +235,8 @@ class Client:
 
     def _draw(self, key: bytes) -> bytes:
         """The request of a random command, about this key if its type fits."""
-        rng, workload = self._rng, self._workload
+        rng = self._rng
+        workload = self._workload
         kind = workload.any_kind()
         if kind == "flush":
             flush = self._begin("flush", b"", "quorum")
@@ -270,7 +272,8 @@ class Client:
     def _draw_call(self, key: bytes) -> bytes:
         """A command on a linearizable key."""
         operation = self._begin("call", key, "linearizable")
-        value, seen = operation.value, self._seen.get(key, b"nothing")
+        value = operation.value
+        seen = self._seen.get(key, b"nothing")
         calls = (
             ((b"GET",), 30),
             ((b"SET", value), 10),
@@ -301,7 +304,9 @@ class Client:
 
     def _next_page(self) -> list[bytes]:
         """The request for the next page of a scan, if there is a scan or one begins now."""
-        rng, workload, scan = self._rng, self._workload, self._scan
+        rng = self._rng
+        workload = self._workload
+        scan = self._scan
         if scan is None:
             if not workload.mix.scans or rng.random() >= workload.mix.scans:
                 return []
@@ -335,7 +340,8 @@ class Client:
         elif kind == "once":
             last = self._numbered.get(key)
             if last is not None and last.outcome != "ok":  # repeat it until it is acknowledged
-                operation.sequence, operation.amount = last.sequence, last.amount
+                operation.sequence = last.sequence
+                operation.amount = last.amount
             else:
                 operation.sequence, operation.amount = last.sequence + 1 if last else 1, workload.next_bit(key)
             self._numbered[key] = operation
@@ -473,7 +479,9 @@ class Workload:
 
 def command_of(operation: Operation, option: bytes = b"") -> list[bytes]:
     """The command for each kind of operation."""
-    key, value, amount = operation.key, operation.value, b"%d" % operation.amount
+    key = operation.key
+    value = operation.value
+    amount = b"%d" % operation.amount
     context = [b"CONTEXT", operation.context] if operation.context else []
     options = [option, FAR_S] if option == b"EX" else [option] if option else []
     session = [b"SESSION", b"c%d" % operation.client, b"SEQ", b"%d" % operation.sequence]

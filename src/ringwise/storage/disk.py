@@ -63,9 +63,11 @@ class OsDisk:
     def __init__(self, path: str | os.PathLike[str], *, read_only: bool = False) -> None:
         """With `read_only`, the caller only reads, and no file is created or removed here."""
         self.path = Path(path)
-        lock, flags = self.path / LOCK, os.O_RDWR | os.O_CREAT
+        lock = self.path / LOCK
+        flags = os.O_RDWR | os.O_CREAT
         if read_only:  # without a lock file, no node runs here
-            lock, flags = lock if lock.exists() else self.path, os.O_RDONLY
+            lock = lock if lock.exists() else self.path
+            flags = os.O_RDONLY
         self.syncs = SyncTimes()
         try:
             self.path.mkdir(parents=True, exist_ok=True)

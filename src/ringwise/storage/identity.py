@@ -131,7 +131,8 @@ class Identity:
 
     def forget_log(self) -> None:
         """Accepts a log that is shorter than it was (T8). The next start is not proven complete."""
-        self._content.clean, self._content.durable = None, 0
+        self._content.clean = None
+        self._content.durable = 0
         self.save()
 
     def forget_stop(self) -> None:

@@ -52,7 +52,8 @@ def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: 
 
 def flush_segment(disk: Disk, name: str, end: int, engine: Engine, writes_pages: bool) -> None:
     """Brings the engine to the position `end`, at which this segment ends. It changes no file of the log. Raises FlushFailed."""
-    worker, results = _Jobs(), list[object]()
+    worker = _Jobs()
+    results = list[object]()
     pin = Fork()  # While it lives, no freed page is deleted. The heads in later segments may need any of them (S10).
     # The clock stands still, so that the store begins no other work.
     store = Store(_OneSegment(disk, name), engine, worker, clock_ms=lambda: 0.0, replayed=pin)
@@ -90,7 +91,9 @@ class _OneSegment:
 
     def __init__(self, disk: Disk, name: str) -> None:
         self._name = name
-        self.read, self.fingerprint, self.free_bytes = disk.read, disk.fingerprint, disk.free_bytes
+        self.read = disk.read
+        self.fingerprint = disk.fingerprint
+        self.free_bytes = disk.free_bytes
 
     def names(self) -> list[str]:
         return [self._name]

@@ -67,14 +67,16 @@ class SpaceReclaimer:
 
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
         """Whether the store should flush, and then call `begin`. The first two numbers count from its start."""
-        rows, size = removed_rows - self._rows_before, removed_bytes - self._bytes_before
+        rows = removed_rows - self._rows_before
+        size = removed_bytes - self._bytes_before
         if not (rows or size or self._free_list.freed):
             return False
         if self._working or self._next_slot < ALL_SLOTS or self._clock_ms() < self._look_ms:
             return False
         self._look_ms = self._clock_ms() + LOOK_MS
         size += self._free_list.unused_bytes(self._clock_ms())
-        disk_bytes, all_rows = self._engine.table_bytes + log_bytes, self._engine.count() + sum(map(len, memtable))
+        disk_bytes = self._engine.table_bytes + log_bytes
+        all_rows = self._engine.count() + sum(map(len, memtable))
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
     def is_urgent(self, removed_rows: int, removed_bytes: int, room_bytes: int, missing_bytes: int) -> bool:
@@ -99,7 +101,9 @@ class SpaceReclaimer:
         if error is None:
             self.has_failed = False
             self._unreclaimed_bytes += removed_bytes - self._bytes_before
-            self._rows_before, self._bytes_before, self._next_slot = removed_rows, removed_bytes, 0
+            self._rows_before = removed_rows
+            self._bytes_before = removed_bytes
+            self._next_slot = 0
             self._began_ms = self._clock_ms()
 
     @property
@@ -140,5 +144,6 @@ class SpaceReclaimer:
             self._low_look_ms += self._pause_ms
             self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
         else:
-            self._pause_ms, self._unreclaimed_bytes = PAUSE_MS, 0
+            self._pause_ms = PAUSE_MS
+            self._unreclaimed_bytes = 0
             self._on_succeeded()

@@ -179,7 +179,8 @@ class Store(Records, StoreLog):
         self.replayed = replay.records
         self._logged_records = self._memtable_records = replay.records  # since the last freeze
         self._memtable_bytes = replay.size_bytes + ENTRY_BYTES * replay.records
-        self._collection_bytes, self._summaries.paged = replay.collection_bytes, replay.paged
+        self._collection_bytes = replay.collection_bytes
+        self._summaries.paged = replay.paged
         self._removed = sum(countOf(table.values(), b"") for table in self.tables if table)
         self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
@@ -319,7 +320,8 @@ class Store(Records, StoreLog):
         scrub.set_time(wall_ms)
         if not scrub.damaged:
             return []
-        damaged, scrub.damaged = scrub.damaged, []
+        damaged = scrub.damaged
+        scrub.damaged = []
         for slot, row_key in damaged:
             if row_key and self._rewrite(slot, row_key):
                 self._summaries.doubt(slot)
@@ -446,7 +448,8 @@ class Store(Records, StoreLog):
 
     def when_log_grows(self, by_bytes: int, then: Callable[[], None]) -> None:
         """Calls `then` once, at the end of the turn in which the log has grown so much. It replaces an earlier request."""
-        self._watched_position, self._on_growth = self.position + by_bytes, then
+        self._watched_position = self.position + by_bytes
+        self._on_growth = then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
         """Flushes early to free the log, and compacts early unless the `level` of the disk is AMPLE (S12).
@@ -455,7 +458,8 @@ class Store(Records, StoreLog):
         """
         if self.failed or self._flush is not None or self._flush_due or self._checkpoints.waiting:
             return
-        removed, missing_bytes = (self._removed, self._summaries.shrunk_bytes), compaction_bytes - space.free_bytes
+        removed = (self._removed, self._summaries.shrunk_bytes)
+        missing_bytes = compaction_bytes - space.free_bytes
         unflushed_max = max(UNFLUSHED_ROOM_SHARE * space.room_bytes, UNFLUSHED_RESERVE_SHARE * space.reserve_bytes)
         room_bytes = 0 if level == FULL else space.room_bytes
         is_pressing = level != AMPLE or self._reclaimer.has_failed
@@ -674,8 +678,10 @@ class Store(Records, StoreLog):
                 bool(self._checkpoints.waiting), self._staged_slots() | self._free_list.staged_slots()
             )
         self._checkpoints.begin_flush()
-        self._frozen_records, self._frozen_removed = self._frozen_records + self._logged_records, self._removed
-        self._frozen_ms, self._logged_records = self._clock_ms(), 0
+        self._frozen_records = self._frozen_records + self._logged_records
+        self._frozen_removed = self._removed
+        self._frozen_ms = self._clock_ms()
+        self._logged_records = 0
         self._early = self._draw_early()
         self._catch_up.give_up()
         assert not (self._summaries.unsettled or self._summaries.written_row_keys)
@@ -686,10 +692,13 @@ class Store(Records, StoreLog):
         self._has_older = self._walks.on_disk = True
         self._frozen_bytes = self.memtable_bytes
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
-        taken, self._taken_slots = self._taken_slots, set()
-        paged, self._summaries.paged = self._summaries.paged, {}
+        taken = self._taken_slots
+        self._taken_slots = set()
+        paged = self._summaries.paged
+        self._summaries.paged = {}
         self._has_flushed_pages = bool(paged)
-        stagings, self._stagings = self._stagings, []
+        stagings = self._stagings
+        self._stagings = []
         pages = PageFlush(
             self._frozen,
             paged,
@@ -792,7 +801,8 @@ class Store(Records, StoreLog):
         self._record_bytes_max = self._cache_bytes_max - summaries - self._engine.take_memory(spare - summaries)
 
     def _resize_caches(self) -> None:
-        pages, both = self._engine.pages.cache, self._record_bytes_max
+        pages = self._engine.pages.cache
+        both = self._record_bytes_max
         both -= min(self._summaries.remains.size_bytes, int(both * REMAINS_SHARE))
         pages.resize(max(int(both * PAGES_SHARE), both - self._cache.bytes))
         self._cache.resize(both - min(pages.bytes, int(both * PAGES_SHARE)))

@@ -17,7 +17,9 @@ from xxhash import xxh32, xxh32_intdigest
 T = TypeVar("T")
 
 _HEADER = struct.Struct(">II")
-_HEADER_BYTES, _pack_header, _unpack_header = _HEADER.size, _HEADER.pack, _HEADER.unpack_from
+_HEADER_BYTES = _HEADER.size
+_pack_header = _HEADER.pack
+_unpack_header = _HEADER.unpack_from
 FRAME_BYTES_MAX = 64 * 1024 * 1024  # of a sender that is not known to be a node
 # A record travels in one frame, with the siblings that each of its owners has added. More would be a bug.
 MEMBER_FRAME_BYTES_MAX = 1024 * 1024 * 1024
@@ -39,7 +41,9 @@ class LargeFrame:
     """The same for a large body in parts. They are copied once, and only when the frame leaves."""
 
     def __init__(self, *parts: bytes) -> None:
-        self._parts, self._size, self._frame = parts, sum(map(len, parts)), b""
+        self._parts = parts
+        self._size = sum(map(len, parts))
+        self._frame = b""
 
     def __len__(self) -> int:
         return _HEADER_BYTES + self._size
@@ -49,7 +53,8 @@ class LargeFrame:
             checksum = xxh32()
             for part in self._parts:
                 checksum.update(part)
-            self._frame, self._parts = b"".join((_pack_header(self._size, checksum.intdigest()), *self._parts)), ()
+            self._frame = b"".join((_pack_header(self._size, checksum.intdigest()), *self._parts))
+            self._parts = ()
         return self._frame
 
 
@@ -72,8 +77,10 @@ class FrameReader(Generic[T]):
             self._missing -= self._begun.write(data)
             if self._missing > 0:
                 return []
-            data, self._begun = self._begun.getvalue(), None
-        at, size = 0, len(data)
+            data = self._begun.getvalue()
+            self._begun = None
+        at = 0
+        size = len(data)
         view = data if size <= COPIED_BYTES_MAX else memoryview(data)
         messages: list[T] = []
         while at < size:
@@ -83,10 +90,12 @@ class FrameReader(Generic[T]):
                 raise FrameDamaged(f"a frame of {length} bytes; the limit is {self.frame_bytes_max}")
             end = start + length
             if end > size:
-                self._begun, self._missing = BytesIO(), end - size
+                self._begun = BytesIO()
+                self._missing = end - size
                 self._begun.write(view[at:])
                 break
-            body, at = view[start:end], end
+            body = view[start:end]
+            at = end
             if xxh32_intdigest(body) != checksum:
                 raise FrameDamaged("the checksum of a frame does not match")
             try:

@@ -113,16 +113,19 @@ def _cut(data: bytes) -> Iterator[bytes]:
 
 
 def _array_pieces(count: int, strings: Iterable[bytes | None], null: bytes) -> Iterator[bytes]:
-    parts, size = [b"*%d\r\n" % count], 0
+    parts = [b"*%d\r\n" % count]
+    size = 0
     for string in strings:
         if string is not None and len(string) > PIECE_BYTES:
             yield b"".join([*parts, b"$%d\r\n" % len(string)])
             yield from _cut(string)
-            parts, size = [CRLF], 0
+            parts = [CRLF]
+            size = 0
             continue
         if size >= PIECE_BYTES or len(parts) >= PIECE_STRINGS:
             yield b"".join(parts)
-            parts, size = [], 0
+            parts = []
+            size = 0
         parts.append(null if string is None else bulk(string))
         size += len(parts[-1])
     yield b"".join(parts)

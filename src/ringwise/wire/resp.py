@@ -290,7 +290,8 @@ class PureParser:
             return []
         buffer = b"".join(self._chunks)
         requests: list[Request] = []
-        at, are_short = 0, True
+        at = 0
+        are_short = True
         while len(requests) != limit:
             self._needed = 1
             if (
@@ -324,7 +325,9 @@ class PureParser:
         self._long.write(memoryview(data)[:end])
         if end <= len(data):
             self._arguments.append(self._long.getvalue())
-            self._long, self._length, self._to_skip = None, -1, 2
+            self._long = None
+            self._length = -1
+            self._to_skip = 2
         return data[end:]
 
     # Each step returns how many bytes it has used: 0 if there are too few, or after an error.
@@ -353,7 +356,8 @@ class PureParser:
         if request_bytes > limits.request_bytes_max:
             return 0
         self._arguments += arguments
-        self._missing, self._request_bytes = self._missing - len(arguments), request_bytes
+        self._missing = self._missing - len(arguments)
+        self._request_bytes = request_bytes
         return sum(map(len, parts)) + 2 * len(parts)
 
     def _parse_argument(self, buffer: bytes, at: int) -> int:
@@ -439,7 +443,8 @@ _inline_part = re.compile(
 def split_words(line: bytes) -> Request | None:
     """The words of an inline command, with quotes as in redis-cli; None if a quote is not closed properly."""
     words: Request = []
-    at, in_word = 0, False
+    at = 0
+    in_word = False
     while at < len(line):
         part = _inline_part.match(line, at)
         if part is None:

@@ -32,7 +32,8 @@ class Layout:
 
         Each new node is expected in the smallest rack, as a spread constraint of Kubernetes places it.
         """
-        racks, sizes = list(self.racks[: len(self.racks) + change]), Counter(self.racks)
+        racks = list(self.racks[: len(self.racks) + change])
+        sizes = Counter(self.racks)
         for _ in range(change):
             racks.append(min(sizes, key=sizes.__getitem__))
             sizes[racks[-1]] += 1

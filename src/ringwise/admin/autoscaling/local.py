@@ -55,7 +55,8 @@ class LocalProvider(Provider):
 
     @_file_errors()
     def release(self, node: str) -> None:
-        layout, number = self._layout(), int(node.removeprefix("n"))
+        layout = self._layout()
+        number = int(node.removeprefix("n"))
         if number in layout.state.numbers:  # the supervisor drops it when its process has ended
             raise StartError(f"{node} has left, but 'ringwise dev' has not seen its process end yet")
         directory = layout.node(number).data_dir

@@ -54,10 +54,12 @@ class Observer:
             reason = "no member answers at the address that the cluster has for it"
             raise CallError(reason, reason)
         self._newest = max(infos, key=lambda node: int(infos[node]["epoch"]))
-        newest, topology = infos[self._newest], self._newest.json("RW.MEMBERS", "STATUS")
+        newest = infos[self._newest]
+        topology = self._newest.json("RW.MEMBERS", "STATUS")
         members = [member["node"] for member in topology["members"]]
         readings = {info["node"]: info for info in infos.values() if info["node"] in members}
-        before, self._readings = self._readings, readings
+        before = self._readings
+        self._readings = readings
         alive = {name for name, info in readings.items() if newest.get(f"state_{info['node_id']}") == "alive"}
         usage = {name: usage_between(before[name], readings[name]) for name in readings.keys() & before.keys()}
         return Observation(
@@ -118,7 +120,8 @@ def usage_between(before: Info, after: Info) -> Resources | None:
     def growth(name: str) -> float:
         return float(after[name]) - float(before[name])
 
-    seconds, requests = growth("server_time_usec") / 1e6, growth("total_commands_processed")
+    seconds = growth("server_time_usec") / 1e6
+    requests = growth("total_commands_processed")
     cpu_s = growth("used_cpu_user") + growth("used_cpu_sys")
     if seconds <= 0 or min(requests, cpu_s, growth("uptime_in_seconds")) < 0:
         return None

@@ -63,7 +63,8 @@ class Policy:
     def start_cool_down(self, now_s: float) -> None:
         """Forgets the load so far. Call it while the cluster changes, because copying is load, too."""
         self._cool_until_s = now_s + self._limits.cool_down_s
-        self._direction, self._since_s = 0, now_s
+        self._direction = 0
+        self._since_s = now_s
 
     def decide(
         self,
@@ -85,22 +86,28 @@ class Policy:
             self._direction = 0
             return Decision(0, "the load is not measured yet")
         shares = [[used / most for used, most in zip(each, limits.capacity, strict=True)] for each in usage]
-        layout, measured = layout or Layout([""] * nodes, copies), measured or range(len(usage))
+        layout = layout or Layout([""] * nodes, copies)
+        measured = measured or range(len(usage))
         fullest = [shares[measured.index(node)] for node in layout.fullest(measured)]
         load, resource = max(zip(map(fmean, zip(*fullest, strict=True)), RESOURCE_NAMES, strict=True))
         change, reason = self._wanted(layout, load, max(map(max, shares)), copies)
         if change < 0 and layout.needs_last_node:
-            change, reason = 0, f"{reason}, but the last node is the only one in its rack"
+            change = 0
+            reason = f"{reason}, but the last node is the only one in its rack"
         elif change < 0 and down:
-            change, reason = 0, f"no node is drained while a member is down ({', '.join(down)})"
+            change = 0
+            reason = f"no node is drained while a member is down ({', '.join(down)})"
         elif change < 0 and len(usage) < nodes:
-            change, reason = 0, "the load of some nodes is not measured yet"
+            change = 0
+            reason = "the load of some nodes is not measured yet"
         change, reason = self._delayed(now_s, change, reason)
         who = f"{nodes} nodes" if len(fullest) == len(usage) else f"the fullest {len(fullest)} of {nodes} nodes"
         return Decision(change, reason, f"{who} use {load:.0%} of their capacity for {resource}")
 
     def _wanted(self, layout: Layout, load: float, busiest: float, copies: int) -> tuple[int, str]:
-        nodes, least, most = len(layout.racks), self._limits.nodes_min, self._limits.nodes_max
+        nodes = len(layout.racks)
+        least = self._limits.nodes_min
+        most = self._limits.nodes_max
         if nodes < least:
             return least - nodes, f"--min is {least}"
         if nodes > max(most, copies):
@@ -125,9 +132,11 @@ class Policy:
 
     def _delayed(self, now_s: float, change: int, reason: str) -> tuple[int, str]:
         """Holds a change back until its reason has lasted, and the cool-down is over."""
-        limits, direction = self._limits, min(change, 1)
+        limits = self._limits
+        direction = min(change, 1)
         if direction != self._direction:
-            self._direction, self._since_s = direction, now_s
+            self._direction = direction
+            self._since_s = now_s
         if not change:
             return 0, reason
         if now_s < self._cool_until_s:

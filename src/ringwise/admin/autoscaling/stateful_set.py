@@ -57,7 +57,8 @@ class StatefulSetProvider(Provider):
     """Keeps the note of a drain as an annotation of the StatefulSet."""
 
     def __init__(self, api: client.ApiClient, namespace: str, name: str) -> None:
-        self._apps, self._core = client.AppsV1Api(api), client.CoreV1Api(api)
+        self._apps = client.AppsV1Api(api)
+        self._core = client.CoreV1Api(api)
         self._namespace = namespace
         self._name = name
         self._set: Any = None  # as it was read last

@@ -32,7 +32,8 @@ class Wan:
         """Opens the WAN port of a node, if it needs one. Raises StartError."""
         if not node.datacenter or node.wan_port in self._ports:
             return
-        loop, port = asyncio.get_running_loop(), node.wan_port
+        loop = asyncio.get_running_loop()
+        port = node.wan_port
         try:
             server = await loop.create_server(lambda: _End(self, node.peer_port), HOST, port)
             datagrams, _ = await loop.create_datagram_endpoint(lambda: _Datagrams(self, node.peer_port), (HOST, port))
@@ -76,7 +77,9 @@ class _End(asyncio.Protocol):
 
     def __init__(self, wan: Wan, port: int, other: _End | None = None) -> None:
         """Without `other`, a node has dialled, and this end dials the peer port."""
-        self._wan, self._port, self._other = wan, port, other
+        self._wan = wan
+        self._port = port
+        self._other = other
         self._loop = asyncio.get_running_loop()
         self._under_way: deque[tuple[float, bytes]] = deque()  # with the time of arrival; b"" ends the connection
         self._size = 0
@@ -115,7 +118,8 @@ class _End(asyncio.Protocol):
     def _deliver(self) -> None:
         if self._other is None:
             return
-        receiver, under_way = self._other.transport, self._under_way
+        receiver = self._other.transport
+        under_way = self._under_way
         while under_way and not receiver.is_closing():
             wait_s = under_way[0][0] - self._loop.time()
             if wait_s > 0 or receiver.get_write_buffer_size() > UNDER_WAY_MAX:
@@ -135,7 +139,8 @@ class _Datagrams(asyncio.DatagramProtocol):
     """Those of gossip, on their way to one node."""
 
     def __init__(self, wan: Wan, port: int) -> None:
-        self._wan, self._port = wan, port
+        self._wan = wan
+        self._port = port
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.DatagramTransport, transport)

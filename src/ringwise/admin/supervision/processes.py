@@ -223,7 +223,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
 
     async def _keep_running(self, process: MemberProcess) -> int:
         """Starts a process again whenever it ends, until the stop. Returns its last exit code."""
-        code, pause_s = 0, PAUSE_S
+        code = 0
+        pause_s = PAUSE_S
         first = next(iter(self._nodes.values()))
         while not (process is first or summary_of(first.directory).is_member or self._stop.is_set()):
             await asyncio.sleep(POLL_S)
@@ -252,7 +253,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         with heartbeats:
             with stdin:
                 await process.start(stdin=stdin.fileno())
-            pid, watchdog = process.pid, asyncio.create_task(self._kill_if_hung(process, heartbeats))
+            pid = process.pid
+            watchdog = asyncio.create_task(self._kill_if_hung(process, heartbeats))
             try:
                 if self._stop.is_set():  # since then, so it has had no signal
                     await process.stop()

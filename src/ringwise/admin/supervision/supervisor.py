@@ -457,7 +457,8 @@ class DevSupervisor(Supervisor[NodeProcess]):
 
     async def _cut(self, node: NodeProcess, command: str, direction: str) -> str:
         """Cuts a node off, or joins it again and waits until it has its links."""
-        name, port = node.layout.name, node.layout.port
+        name = node.layout.name
+        port = node.layout.port
         if command == "partition":
             await self._switch(node, command, direction)
             healing = f"{program()} dev heal {node.layout.number}{data_dir_option(self._layout)}"

@@ -15,11 +15,13 @@ HEARTBEATS_MAX = 65_536  # One read takes all that the socket can hold.
 
 async def until_hung(heartbeats: socket.socket, checks: int) -> None:
     """Returns when so many checks in a row have found no heartbeat."""
-    has_started, missed = False, 0
+    has_started = False
+    missed = 0
     while missed < checks:
         await asyncio.sleep(CHECK_S)
         if _has_beaten(heartbeats):
-            has_started, missed = True, 0
+            has_started = True
+            missed = 0
         elif has_started:
             missed += 1
 

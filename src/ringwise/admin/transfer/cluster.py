@@ -159,7 +159,8 @@ class BucketClient(Client):
     def renew_incarnation(self) -> bool:
         """Returns whether the bucket was flushed since the last call."""
         flat: Any = json_value(self._checked(*self._ask([(b"RW.BUCKET", b"SHOW", self.label.encode())])))
-        earlier, self.incarnation = self.incarnation, _incarnation_in(dict(zip(flat[::2], flat[1::2], strict=True)))
+        earlier = self.incarnation
+        self.incarnation = _incarnation_in(dict(zip(flat[::2], flat[1::2], strict=True)))
         return self.incarnation != earlier
 
     def _scan(self, *options: bytes) -> Iterator[list[bytes]]:
@@ -215,7 +216,9 @@ class BucketClient(Client):
     ) -> Collector:
         """Empty if the key has lost its type. A list or a stream that has changed meanwhile is read again at once, if it fits
         into a reply: an element may have moved past the reader."""
-        found, first, has_changed = Collector(kind), b"", False
+        found = Collector(kind)
+        first = b""
+        has_changed = False
         found.add(page, expiries_ms)
         while cursor:
             match self._checked(*self._dump(command, [key], cursor)):
@@ -230,7 +233,8 @@ class BucketClient(Client):
 
     def _scanned(self, key: bytes, kind: str) -> Collector:
         """By the commands that every release has."""
-        found, cursor = Collector(kind), b""
+        found = Collector(kind)
+        cursor = b""
         while cursor != b"0":
             words = READ_AT_ONCE.get(kind, (cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS))
             (reply,) = self._ask([(COLLECTIONS[kind].scan, key, *words)])
@@ -285,7 +289,9 @@ class BucketClient(Client):
         while steps:
             requests = list(chain.from_iterable(steps.values()))
             is_long = any(words[0] in (b"RW.PLACE", b"RENAME") for words in requests)
-            replies, sent, steps = iter(self._ask(requests, extra_s=copy_s if is_long else 0.0)), steps, {}
+            replies = iter(self._ask(requests, extra_s=copy_s if is_long else 0.0))
+            sent = steps
+            steps = {}
             for key, step in sent.items():
                 own = list(islice(replies, len(step)))
                 if refusals := [reply for reply in own if isinstance(reply, RingwiseError)]:

@@ -146,7 +146,8 @@ class Collector:
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
-        self.members, self.field_expiries = MemberTable(), MemberTable()
+        self.members = MemberTable()
+        self.field_expiries = MemberTable()
         self.stream = streams.StreamRows(self.members)
         self._length = 0  # of a list
 

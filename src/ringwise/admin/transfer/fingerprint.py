@@ -34,7 +34,8 @@ class Fingerprint(NamedTuple):
     def matches(self, other: Fingerprint) -> bool:
         """What expires about now also matches its absence, because the two are read at different moments."""
         soon_ms = wall_ms() + EXPIRY_TOLERANCE_MS
-        one, other = self._at(soon_ms), other._at(soon_ms)
+        one = self._at(soon_ms)
+        other = other._at(soon_ms)
         if one.digest == other.digest:
             return abs(one.expiry_ms - other.expiry_ms) <= EXPIRY_TOLERANCE_MS
         return ABSENT in (one, other) and 0 < one.expiry_ms + other.expiry_ms <= soon_ms
@@ -43,7 +44,8 @@ class Fingerprint(NamedTuple):
         """Without the fields that have expired by then."""
         if len(self.digest) <= _HASH_BYTES:
             return self
-        lasting, left = self.digest[:_HASH_BYTES], int.from_bytes(self.digest[_HASH_BYTES:_FIELDS_AT])
+        lasting = self.digest[:_HASH_BYTES]
+        left = int.from_bytes(self.digest[_HASH_BYTES:_FIELDS_AT])
         for expiry_ms, hashed in _field.iter_unpack(self.digest[_FIELDS_AT:]):
             left ^= hashed if expiry_ms <= moment_ms else 0
         digest = lasting + left.to_bytes(8) if left else lasting

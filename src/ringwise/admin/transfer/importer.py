@@ -111,7 +111,8 @@ class Importer:
         outcomes: dict[bytes, Outcome] = {}
         for old, new in pairs:
             before[new.key] = last = self._journal.get(new.key)
-            present, wanted = old.fingerprint(), new.fingerprint()
+            present = old.fingerprint()
+            wanted = new.fingerprint()
             must_write, result = self._decide(new.key, present, wanted, last)
             if must_write:
                 changes.append((old, new))
@@ -247,12 +248,14 @@ class Importer:
 
 
 def _bounded(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
-    batch, size_bytes = [], 0
+    batch = []
+    size_bytes = 0
     for item in items:
         batch.append(item)
         if (size_bytes := size_bytes + bytes_of(item)) >= BATCH_BYTES:
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
     yield batch
 
 

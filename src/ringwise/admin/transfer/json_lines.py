@@ -215,7 +215,9 @@ class FileSource:
 
     def _add_key(self, number: int, line: bytes, parsed: _KeyLine) -> None:
         self._rules_of(parsed.bucket)
-        entry, part, expiry_ms = _entry_of(parsed), int(parsed.part or 1), int(parsed.expires_at_ms or 0)
+        entry = _entry_of(parsed)
+        part = int(parsed.part or 1)
+        expiry_ms = int(parsed.expires_at_ms or 0)
         row = (parsed.bucket, entry.key, part, bool(parsed.more), f"{parsed.type} {expiry_ms}", number, line)
         if not self._database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?, ?, ?, ?, ?)", row).rowcount:
             raise ValueError(f"an earlier line has the same key{' and part' if parsed.part else ''}")
@@ -229,7 +231,8 @@ class FileSource:
 
     def _add_library(self, line: _LibraryLine) -> None:
         """Exports of several buckets may have been joined, so a library may come again."""
-        name, code = line.library.encode(), _bytes_of(line.code)
+        name = line.library.encode()
+        code = _bytes_of(line.code)
         if not re.match(rb"#!.* (?i:name)=%b\s" % re.escape(name), code):
             raise ValueError(f"the code must begin with the line #!lua name={line.library}")
         if self._libraries.setdefault(name, code) != code:

@@ -111,13 +111,15 @@ def fits_one_record(members: Members) -> bool:
 
 
 def in_pages(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
-    page, size_bytes = [], 0
+    page = []
+    size_bytes = 0
     for pair in pairs:
         page.append(pair)
         size_bytes += len(pair[0]) + len(pair[1])
         if len(page) == PAGE_MEMBERS or size_bytes >= PAGE_BYTES:
             yield page
-            page, size_bytes = [], 0
+            page = []
+            size_bytes = 0
     if page:
         yield page
 

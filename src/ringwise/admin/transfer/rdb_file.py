@@ -66,7 +66,8 @@ def verified_end(file: IO[bytes]) -> int:
     end -= CHECKSUM_BYTES
     require(end > HEADER_BYTES, "it is cut off")
     file.seek(end - 1)
-    last, stored = file.read(1), file.read(CHECKSUM_BYTES)
+    last = file.read(1)
+    stored = file.read(CHECKSUM_BYTES)
     if last[0] != Opcode.END:
         advice = f"; if it is an append-only file, {AOF_ADVICE}" if stored.endswith(b"\r\n") else ""
         raise RdbError(f"it is cut off, or other data follow its end{advice}")

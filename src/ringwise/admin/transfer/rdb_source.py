@@ -110,7 +110,8 @@ class RdbSource:
         return Reader(self._file, self._end, self._version, self._value_bytes_max)
 
     def _read_records(self, reader: Reader) -> None:
-        bucket, expiry_ms = "0", 0
+        bucket = "0"
+        expiry_ms = 0
         while (code := reader.byte()) != Opcode.END:
             reader.skipped_bytes = 0
             match code:
@@ -124,7 +125,8 @@ class RdbSource:
                 case Opcode.LIBRARY:
                     self._add_library(reader.string())
                 case Opcode.PROPERTY:
-                    name, value = reader.string(), reader.string()
+                    name = reader.string()
+                    value = reader.string()
                     self._is_aof_base |= name in (b"aof-base", b"aof-preamble") and value == b"1"
                 case _ if code >= OPCODES_FROM:
                     _skip_record(reader, code)
@@ -142,7 +144,8 @@ class RdbSource:
         self._libraries.append((found[1], code))
 
     def _add_key(self, reader: Reader, bucket: str, code: int, expiry_ms: int) -> None:
-        key, at = reader.string(), self._file.tell()
+        key = reader.string()
+        at = self._file.tell()
         kind, members = read_value(reader, code, MemberTable)
         last_ms = max((of_field or _NEVER for _, of_field in members), default=_NEVER)
         if (end_ms := min(expiry_ms or _NEVER, last_ms)) <= wall_ms():
@@ -194,7 +197,8 @@ def _skip_record(reader: Reader, opcode: int) -> None:
 
 
 def _collected(kind: str, members: Iterable[Member]) -> Collector:
-    found, size_bytes = Collector(kind), 0
+    found = Collector(kind)
+    size_bytes = 0
     page: list[bytes] = []
     expiries_ms: list[int] = []
     group: list[bytes] = []  # each page of a stream needs the group of its rows
@@ -207,6 +211,8 @@ def _collected(kind: str, members: Iterable[Member]) -> Collector:
             group = [*words]
         if len(page) >= PAGE_MEMBERS or size_bytes >= PAGE_BYTES:
             found.add(page, expiries_ms)
-            page, expiries_ms, size_bytes = [*group], [], 0
+            page = [*group]
+            expiries_ms = []
+            size_bytes = 0
     found.add(page, expiries_ms)
     return found

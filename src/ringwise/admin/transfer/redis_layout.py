@@ -96,7 +96,8 @@ def sentinel_layout(sentinel: RedisServer, connect: Connect, name: str) -> Layou
     master = connect((address[0].decode(), int(address[1])))
     if master.info().get("role") != "master":
         raise Unavailable(f"Redis at {master.name} is not the master that the Sentinel at {sentinel.name} takes it for")
-    others, replicas = _instances(sentinel, "SENTINELS", name), _instances(sentinel, "REPLICAS", name)
+    others = _instances(sentinel, "SENTINELS", name)
+    replicas = _instances(sentinel, "REPLICAS", name)
     seeds = [sentinel.address, *((each["ip"], int(each["port"])) for each in others)]
     members = [master.address, *((each["ip"], int(each["port"])) for each in replicas)]
     ids = [f"{name} at {host}:{port}" for host, port in seeds] + [f"{name} at {each['runid']}" for each in others]

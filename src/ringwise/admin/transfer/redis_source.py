@@ -153,7 +153,8 @@ class RedisSource:
         digests = {}
         while reads:
             answers = self.router.ask(bucket, [(key, [read]) for key, read in reads.items()])
-            asked, reads = reads, {}
+            asked = reads
+            reads = {}
             for key, (_, (reply,)) in zip(asked, answers, strict=True):
                 if not isinstance(reply, Exception):
                     try:
@@ -205,7 +206,10 @@ class RedisSource:
 
     def _read_pages(self, bucket: str, key: bytes, first: _Reading, found: Collector) -> bool:
         """False if the key has changed its type or its server."""
-        kind, reply, cursor, count = found.kind, first.reply, b"0", FIRST_MEMBERS
+        kind = found.kind
+        reply = first.reply
+        cursor = b"0"
+        count = FIRST_MEMBERS
         while True:
             cursor, page = (
                 reply if kind != "list" else (b"%d" % (int(cursor) + count if len(reply) == count else 0), reply)
@@ -233,7 +237,8 @@ class RedisSource:
 
     def _read_stream(self, bucket: str, key: bytes, found: Collector) -> bool:
         """False if the stream or one of its groups has gone meanwhile."""
-        reads, reply = streams.read_from_redis(key, FIRST_MEMBERS, found.stream), None
+        reads = streams.read_from_redis(key, FIRST_MEMBERS, found.stream)
+        reply = None
         while not self._is_too_large(found):
             try:
                 read = reads.send(reply)
@@ -280,7 +285,8 @@ class RedisSource:
 def _reading_of(answer: Answer) -> _Reading:
     clock, ttl_ms, reply, kind, later_clock, later_ttl_ms = answer.replies
     if min(ttl_ms, later_ttl_ms) < 0:
-        expiry_ms, is_steady = 0, ttl_ms == later_ttl_ms
+        expiry_ms = 0
+        is_steady = ttl_ms == later_ttl_ms
     else:
         expiry_ms = milliseconds_of(clock) + ttl_ms
         is_steady = abs(milliseconds_of(later_clock) + later_ttl_ms - expiry_ms) <= EXPIRY_JITTER_MS

@@ -68,11 +68,13 @@ def at_once(new: Entry, expected: bytes) -> Plan:
 
 
 def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
-    version, last_word = new.versions[0], b"%d" % new.versions[0].expiry_ms
+    version = new.versions[0]
+    last_word = b"%d" % new.versions[0].expiry_ms
     if version.type == "string":
         words = Collector("list")
         words.add(_string_words(new))
-        version, last_word = Version("list", words.members), b"STRING"
+        version = Version("list", words.members)
+        last_word = b"STRING"
     yield from _fill(temporary, version)
     yield [(b"RW.PLACE", temporary, new.key, expected, last_word)]
 
@@ -97,7 +99,8 @@ def _fill(temporary: bytes, version: Version) -> Plan:
     if isinstance(version.value, bytes):
         yield [(b"RW.PFLOAD", temporary, version.value), renewal]
         return
-    commands, sent = COLLECTIONS[version.type], 0
+    commands = COLLECTIONS[version.type]
+    sent = 0
     for words in _in_parts(_member_words(version)):
         replies = yield [(commands.add, temporary, *words), renewal]
         sent += len(words)
@@ -158,6 +161,7 @@ def _in_parts(members: Iterable[Words]) -> Iterator[list[bytes]]:
         size_bytes += sum(map(len, member))
         if len(words) >= PAGE_MEMBERS * len(member) or size_bytes >= BATCH_BYTES:
             yield words
-            words, size_bytes = [], 0
+            words = []
+            size_bytes = 0
     if words:
         yield words

@@ -73,7 +73,9 @@ class StreamRows:
 
     def add(self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
         """Raises ValueError."""
-        values, twins, head = [], Counter[Id](), self._head
+        values = []
+        twins = Counter[Id]()
+        head = self._head
         for text, fields in part.entries:
             if (id_ := _id_of(text)) == LEAST_ID or not fields or len(fields) % 2:
                 raise ValueError(f"the entry {text} needs an id above 0-0, and a value for each of its fields")
@@ -90,7 +92,8 @@ class StreamRows:
         )
         values.append(self._head.value())
         for group in part.groups:
-            name, read = bytes_of(group.name), UNKNOWN if group.entries_read is None else group.entries_read
+            name = bytes_of(group.name)
+            read = UNKNOWN if group.entries_read is None else group.entries_read
             pending = [Pending(_id_of(text), bytes_of(consumer), 0, count) for text, consumer, count in group.pending]
             values += [each.value(name) for each in pending]
             consumers = [*map(bytes_of, group.consumers), *(each.consumer for each in pending)]
@@ -164,7 +167,8 @@ def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tup
 def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
     """As `read_from_redis`, for all but the entries: the last id, the counters and the groups."""
     info = _named((yield b"XINFO", b"STREAM", key))
-    last, deleted = info[b"last-generated-id"].decode(), info.get(b"max-deleted-entry-id", b"0-0").decode()
+    last = info[b"last-generated-id"].decode()
+    deleted = info.get(b"max-deleted-entry-id", b"0-0").decode()
     stream.add(StreamValue([], last, info.get(b"entries-added", info[b"length"]), deleted), bytes)
     groups = (yield b"XINFO", b"GROUPS", key) if info[b"groups"] else ()
     for info in map(_named, groups):
@@ -175,4 +179,5 @@ def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], A
             pending = yield b"XPENDING", key, group.name, start, b"+", b"%d" % PAGE_MEMBERS
             group.pending = [(id_.decode(), consumer, deliveries) for id_, consumer, _, deliveries in pending]
             stream.add(StreamValue(groups=[group]), bytes)
-            start, group.consumers = _behind(group.pending[-1][0]) if len(pending) == PAGE_MEMBERS else None, []
+            start = _behind(group.pending[-1][0]) if len(pending) == PAGE_MEMBERS else None
+            group.consumers = []

@@ -278,7 +278,9 @@ class AsyncClient:
 
     async def _attempt(self, exchange: Exchange[T]) -> None:
         """Sends what is pending to one node, and gives the exchange its replies, or the reason why there are none."""
-        pool, address, deadline = self._current_pool(), exchange.address, exchange.attempt_deadline
+        pool = self._current_pool()
+        address = exchange.address
+        deadline = exchange.attempt_deadline
         connection: Connection | None = None
         prepared = False
         try:

@@ -67,7 +67,8 @@ class AsyncPool:
         Takes no lock: after a fork, it may be held by a thread that only the parent has.
         """
         self.closed = True
-        idle, self._idle = self._idle, {}
+        idle = self._idle
+        self._idle = {}
         closed = [connection for connections in idle.values() for connection in connections]
         for connection in closed:
             connection.close()

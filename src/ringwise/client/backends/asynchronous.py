@@ -120,7 +120,8 @@ class Connection(ConnectionState, asyncio.Protocol):
             waiter.set_exception(TimeoutError("timed out"))
 
     def _fail(self, error: Exception) -> None:
-        waiter, self._waiter = self._waiter, None
+        waiter = self._waiter
+        self._waiter = None
         self.close()
         if waiter is not None and not waiter.done():
             waiter.set_exception(error)

@@ -72,7 +72,8 @@ class Bucket:
             self.slot_of = lambda _key, slot=self.slots.start: slot
         self.dropped = False
         # R13: somebody may hear its key events, so the first live owner of a key coordinates all its changes.
-        self.has_events, self.events_since_ms = False, 0
+        self.has_events = False
+        self.events_since_ms = 0
         self.has_pages = False  # its large collections are stored in pages (S10)
         self.outlasts_flushes = False  # Nodes keep its rows for a while after a flush (S13).
         self.staged: dict[
@@ -98,7 +99,8 @@ class Bucket:
         self.heads = _Heads(incarnation)  # `heads[len(key)] + key` is the same without a call
         level = level_of(rules, default) if rules.r or rules.w else None
         if (level, default) != (self.level, self.default):
-            self.level, self.default = level, default
+            self.level = level
+            self.default = default
             for watcher in list(self.watchers):
                 watcher()
 
@@ -170,7 +172,8 @@ class BucketCatalog:
         for watcher in list(self._of_dropped):
             watcher()
         prefixes = {bucket.prefix for bucket in self._buckets.values()}
-        void, new = frozenset(self.live - prefixes), frozenset(prefixes - self.live)
+        void = frozenset(self.live - prefixes)
+        new = frozenset(prefixes - self.live)
         self.live -= void
         self.live |= new
         if void:
@@ -201,10 +204,8 @@ class BucketCatalog:
                 bucket = self._buckets.get(number)
                 if bucket is not None and bucket.rules.flushes:
                     for first in map(first_incarnation, ENGINES if bucket.rules.remade else [bucket.rules.engine]):
-                        low, high = (
-                            BucketIncarnation(number, first - 1),
-                            BucketIncarnation(number, first + bucket.rules.flushes),
-                        )
+                        low = BucketIncarnation(number, first - 1)
+                        high = BucketIncarnation(number, first + bucket.rules.flushes)
                         ranges.append((low.prefix, high.prefix))
                 next_number = number + 1
         return ranges

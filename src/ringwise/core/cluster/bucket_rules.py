@@ -133,7 +133,8 @@ def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
     engine = settings.engine if settings.engine in ENGINES else rules.engine
     if engine == rules.engine:
         return with_settings(rules, settings)
-    incarnation, policy = first_incarnation(engine) + rules.flushes, SIBLINGS if rules.evicts else rules.policy
+    incarnation = first_incarnation(engine) + rules.flushes
+    policy = SIBLINGS if rules.evicts else rules.policy
     rules = structs.replace(
         rules, engine=engine, incarnation=incarnation, policy=policy, max_mb=0, eviction="", log=True
     )
@@ -158,7 +159,8 @@ def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Do
         named.pop()
     members = [member for member in document.members if member.weight]
     first = slots_of_bucket(rules.number).start
-    owners, changed = document.owners(), document.changed()
+    owners = document.owners()
+    changed = document.changed()
     owners[first : first + OWN_SLOTS] = plan(members, rules.n, None, OWN_SLOTS)
     filling = set(document.bootstrapping)
     if any(len(filling.intersection(each)) > 1 for each in owners[first : first + OWN_SLOTS]):  # T4
@@ -267,7 +269,8 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
     is_one_group = changes.pop("grouped", is_grouped(rules.number))
     changed = structs.replace(rules, **changes)
-    n, policy = least_copies(changed.n), changed.policy
+    n = least_copies(changed.n)
+    policy = changed.policy
     if not 1 <= n <= N_MAX or (isinstance(changed.n, dict) and min(changed.n.values()) < 1):
         raise ChangeRefused(f"N, the number of copies, is 1 to {N_MAX}")
     for which, text in (("R", changed.r), ("W", changed.w)):

@@ -57,7 +57,8 @@ def requested_change(document: Document) -> RequestedChange:
 
 def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
     """The slots of each member: now, and after all planned moves."""
-    now, planned = Counter[NodeId](), Counter[NodeId]()
+    now = Counter[NodeId]()
+    planned = Counter[NodeId]()
     for number, count in document.route_sizes.items():
         lists, _ = document.routes[number]
         now.update(dict.fromkeys(lists[0], count))

@@ -193,7 +193,8 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
     check_no_bootstrap(document, [old.id])
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
-    epoch, index = document.epoch + 1, document.members.index(old)
+    epoch = document.epoch + 1
+    index = document.members.index(old)
     members = list(document.members)
     members[index] = _with_labels(member, old)
     lists = [indexes(raw) for raw in document.table.lists]

@@ -65,13 +65,15 @@ class Forming:
         self.holds_writes = self.is_unsure or is_unformed
         if self.holds_reads:
             return
-        waiting, self.waiting = self.waiting, []
+        waiting = self.waiting
+        self.waiting = []
         for operation, _, _ in waiting:
             operation()  # A write waits again if the document is not formed.
 
     def fail_waiting(self, error: NotReady) -> None:
         """Ends the operations that wait with this error."""
-        waiting, self.waiting = self.waiting, []
+        waiting = self.waiting
+        self.waiting = []
         self.resume()
         for _, sink, index in waiting:
             sink.failed(index, error)
@@ -87,7 +89,8 @@ class Forming:
         return self._topology.document is not None and self._topology.document.takes_writes
 
     def _form(self, document: Document) -> Document | None:
-        members, expected = len(document.members), self._config.members_expected
+        members = len(document.members)
+        expected = self._config.members_expected
         if not document.formed and members < expected:
             raise ChangeRefused(f"{members} of {expected} expected members are there")
         return form(document)

@@ -46,7 +46,8 @@ class Joining:
 
     def observe(self, seeds: Sequence[NodeId], callers: Sequence[NodeId], now_ms: float) -> None:
         """Who answers at each seed, and at the address of each caller, now. b"" stands for nobody."""
-        self._seeds, self._callers = seeds, callers
+        self._seeds = seeds
+        self._callers = callers
         if self._began_ms is None:
             self._began_ms = now_ms
         self._votes = {address: vote for address, vote in self._votes.items() if now_ms - vote.at_ms < VOTE_MS}
@@ -61,7 +62,8 @@ class Joining:
             return []
         # Only a seed asks its callers: it may have no other seed. Any other node joins nothing but what it was told.
         known = {*self._seeds, *(self._callers if self._me in self._seeds else ())}
-        others, view = sorted(known - {b"", self._me}), self._view()
+        others = sorted(known - {b"", self._me})
+        view = self._view()
         if not others:
             return []
         self._ask_ms = now_ms + ASK_MS

@@ -117,7 +117,8 @@ def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mappi
 def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:
     """Returns what is wrong with two lineages and whose directory that concerns, or None. Both nodes get the same answer,
     except that each calls the other one `Forked`."""
-    accepts, is_accepted = mine.accepts(peer, theirs), theirs.accepts(me, mine)
+    accepts = mine.accepts(peer, theirs)
+    is_accepted = theirs.accepts(me, mine)
     if not accepts:
         return Outdated if is_accepted else Forked, peer
     return None if is_accepted else (Outdated, me)

@@ -98,7 +98,8 @@ def _check_machines_left(document: Document, leaving: Sequence[Member]) -> None:
     """Enough members may be left, but then one more machine that fails would take two copies of a key."""
     datacenter = leaving[0].dc
     machines = {machine_of(each) for each in document.members if each.weight and each.dc == datacenter}
-    left, copies = len(machines - set(map(machine_of, leaving))), copies_in(document.replicas, datacenter)
+    left = len(machines - set(map(machine_of, leaving)))
+    copies = copies_in(document.replicas, datacenter)
     if 0 < left < copies <= len(machines):
         raise ChangeRefused(
             f"each key has {copies} copies, which would no longer be on different machines: "

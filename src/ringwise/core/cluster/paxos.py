@@ -291,7 +291,8 @@ class Paxos:
     # -- acceptor
 
     def _vote(self, message: Prepare | Accept) -> Vote:
-        epoch, ballot = message.epoch, message.ballot
+        epoch = message.epoch
+        ballot = message.ballot
         if not self._permits(ballot):
             assert self._promised is not None
             return Rejected(epoch, ballot, self._promised)
@@ -301,7 +302,8 @@ class Paxos:
         if isinstance(message, Prepare):
             return Promise(epoch, ballot, self._accepted, self._accepted_document)
         if self._accepted != ballot:
-            self._accepted, self._accepted_document = ballot, message.document
+            self._accepted = ballot
+            self._accepted_document = message.document
             self.dirty = True
         return Accepted(epoch, ballot)
 
@@ -326,7 +328,8 @@ class Paxos:
     def _start_proposal(self, now_ms: float) -> None:
         """Begins with the first proposal that changes the present document. Answers those before it."""
         while self._proposals and self._attempt is None:
-            proposal, document = self._proposals[0], self.topology.document
+            proposal = self._proposals[0]
+            document = self.topology.document
             result: Document | ProposalFailed
             if document is None:
                 result = ProposalFailed("this node is not a member of a cluster yet")
@@ -374,7 +377,8 @@ class Paxos:
 
     def _ask_voters(self) -> None:
         """Sends Prepare, or Accept if there is a value, to the voters that have not answered it."""
-        attempt, document = self._attempt, self.topology.document
+        attempt = self._attempt
+        document = self.topology.document
         assert attempt is not None and attempt.ballot is not None and document is not None
         message: Prepare | Accept = Prepare(document.epoch, attempt.ballot)
         if attempt.value:
@@ -388,12 +392,14 @@ class Paxos:
 
     def _count_own_votes(self, now_ms: float) -> None:
         if not self.dirty:
-            votes, self._own_votes = self._own_votes, []
+            votes = self._own_votes
+            self._own_votes = []
             for vote in votes:
                 self._count_vote(self.me, vote, now_ms)
 
     def _count_vote(self, voter: NodeId, vote: Vote, now_ms: float) -> None:
-        attempt, document = self._attempt, self.topology.document
+        attempt = self._attempt
+        document = self.topology.document
         if attempt is None or vote.epoch != self.topology.epoch or vote.ballot != attempt.ballot:
             return
         assert document is not None and voter in document.voters, "only voters are asked"
@@ -425,7 +431,8 @@ class Paxos:
         late = [proposal for proposal in self._proposals if proposal.deadline_ms <= now_ms]
         if not late:
             return
-        attempt, document = self._attempt, self.topology.document
+        attempt = self._attempt
+        document = self.topology.document
         assert attempt is not None and document is not None, "there is an attempt as long as there is a proposal"
         answered = max(len(attempt.promises), len(attempt.accepted))
         if self._proposals[0] in late:
@@ -455,7 +462,8 @@ class Paxos:
         if epoch >= self.topology.epoch + IMPOSED_EPOCHS // 2 and sender in self.topology.former:
             return  # T7: two data centres have removed each other
         if epoch > self.topology.epoch:
-            document, present = Document.decode(message.document), self.topology.document
+            document = Document.decode(message.document)
+            present = self.topology.document
             # A node without a document accepts only one that has it as a member. Other nodes stay in their cluster.
             if document.member(self.me) is None if present is None else document.cluster != present.cluster:
                 return
@@ -512,7 +520,8 @@ class Paxos:
         def answer(result: Document | ProposalFailed) -> None:
             del self._joining[sender]
             if isinstance(result, ProposalFailed):
-                document, reason = self.topology.document, result.reason
+                document = self.topology.document
+                reason = result.reason
                 if result.again and document is not None and self.voters_up < document.majority():
                     reason = f"most voters are down, so no node can join: {START_MEMBERS}"
                 self.outbox.append((sender, JoinRefused(reason, result.again)))
@@ -523,7 +532,8 @@ class Paxos:
 
     def _join(self, document: Document, member: Member) -> Document | None:
         """T4: a member that was declared lost, but is up with its data, keeps its place."""
-        formats, needed = self.topology.formats, document.successor().format
+        formats = self.topology.formats
+        needed = document.successor().format
         # T6: a node of an older version would have the whole document refused.
         waiting = [each for each in self._joining.values() if formats.get(each.id, needed) >= needed]
         changed = join(document, member, waiting)
@@ -538,8 +548,10 @@ class Paxos:
 
     def _restore(self, saved: bytes) -> None:
         state = _decode_state(saved)
-        self._round, self._promised = state.round, state.promised
-        self._accepted, self._accepted_document = state.accepted, state.accepted_document
+        self._round = state.round
+        self._promised = state.promised
+        self._accepted = state.accepted
+        self._accepted_document = state.accepted_document
         self._document = state.document
         if state.document:
             document = Document.decode(state.document)

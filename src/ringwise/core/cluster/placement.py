@@ -143,7 +143,8 @@ def plan_in_sets(members: Sequence[Member], copies: int, present: Owners) -> Own
     nothing to do with `present`. None if these members cannot have few sets."""
     if can_align(members, copies):
         alignment = Alignment(members)
-        machines, held = alignment.machines, alignment.of_machines(present)
+        machines = alignment.machines
+        held = alignment.of_machines(present)
         table = _from_largest_sets(machines, copies, held) or _from_previous(machines, copies, held, len(held))
         return _with_ids(members, _evened(members, copies, alignment.divide(table)))
     planned = _from_largest_sets(members, copies, present)
@@ -178,7 +179,8 @@ def can_have_sets(members: Sequence[Member], copies: int) -> bool:
 
     If not, few sets leave too little choice: a change of the members would move a fifth more slots than necessary.
     """
-    racks, hosts = len(set(_racks(members))), len(set(_hosts(members)))
+    racks = len(set(_racks(members)))
+    hosts = len(set(_hosts(members)))
     return copies > 1 and (racks == copies or (racks == 1 and hosts in (1, copies, len(members))))
 
 
@@ -192,7 +194,8 @@ def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> l
     All shares rise together, in proportion to the weights. The share of a member stops where the member, its rack or its host
     can hold no more: a node holds a slot once, and a rack and a host only some copies of it.
     """
-    racks, hosts = _racks(members), _hosts(members)
+    racks = _racks(members)
+    hosts = _hosts(members)
     rack_max, host_max = copies_per_rack_and_host(members, copies)
     groups: dict[Hashable, tuple[list[int], float]] = {("all",): (list(range(len(members))), copies * slots)}
     for node in range(len(members)):
@@ -217,7 +220,8 @@ def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> l
 
 def copies_per_rack_and_host(members: Sequence[Member], copies: int) -> tuple[int, int]:
     """The most copies of a slot that one rack and one host need to hold: (1, 1) if there are enough racks."""
-    racks, hosts = _racks(members), _hosts(members)
+    racks = _racks(members)
+    hosts = _hosts(members)
     rack_of_host = dict(zip(hosts, racks, strict=True))
     in_host = Counter(hosts)
 
@@ -257,7 +261,8 @@ def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
     so the sums of racks and hosts are rounded, too, and stay within their limits."""
     racks, hosts = _racks(members), _hosts(members)
     whole = [0] * len(members)
-    total, rounded_total = 0.0, 0
+    total = 0.0
+    rounded_total = 0
     for node in sorted(range(len(members)), key=lambda node: (racks[node], hosts[node], node)):
         total += shares[node]
         whole[node] = floor(total + 0.5) - rounded_total
@@ -272,7 +277,8 @@ class _Planner:
         self.members = members
         self.slots = slots
         self.copies = copies
-        self.racks, self.hosts = _racks(members), _hosts(members)
+        self.racks = _racks(members)
+        self.hosts = _hosts(members)
         self.rack_max, self.host_max = copies_per_rack_and_host(members, copies)
         self.shares = fair_shares(members, copies, slots)
         self.lists: list[list[int]] = [[_GAP] * copies for _ in range(slots)]
@@ -287,7 +293,8 @@ class _Planner:
 
     def fits(self, nodes: Sequence[int], position: int, node: int) -> bool:
         """Whether `node` may take `position` in this list."""
-        rack, host = self.racks[node], self.hosts[node]
+        rack = self.racks[node]
+        host = self.hosts[node]
         in_rack = in_host = 0
         for index, other in enumerate(nodes):
             if other == node:
@@ -327,7 +334,9 @@ class _Planner:
 
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
         """Deals empty slots out to the sets, as long as `most` allows it for all their nodes. The rest goes to further sets."""
-        loads, counts, left = self.loads, [0] * len(sets), self.slots
+        loads = self.loads
+        counts = [0] * len(sets)
+        left = self.slots
         queue = deque(range(len(sets)))
         while queue and left:
             number = queue.popleft()
@@ -374,7 +383,8 @@ class _Planner:
                 for position, node in placed:
                     self.place(nodes, position, node)
             else:
-                walked, placed = (ring.first[start], nodes.copy()), []
+                walked = (ring.first[start], nodes.copy())
+                placed = []
                 for node in ring.walk(start):
                     position = nodes.index(_GAP)
                     if loads[node] < most[node] and self.fits(nodes, position, node):
@@ -385,7 +395,8 @@ class _Planner:
             while _GAP in nodes:
                 # All nodes that fit are full. One always fits, because the limits are nested (a laminar matroid). Evening out
                 # corrects the load.
-                position, gap = nodes.index(_GAP), (segments[slot], ring.first[start], *nodes)
+                position = nodes.index(_GAP)
+                gap = (segments[slot], ring.first[start], *nodes)
                 if gap not in overflow:
                     candidates = [node for node in range(len(loads)) if self.fits(nodes, position, node)]
                     overflow[gap] = min(candidates, key=lambda node: (loads[node] - self.shares[node], node))
@@ -459,7 +470,8 @@ class _Planner:
             def swap(slot: int, giver: int, receiver: int) -> None:
                 nodes = self.lists[slot]
                 first, second = nodes.index(giver), nodes.index(receiver)
-                nodes[first], nodes[second] = receiver, giver
+                nodes[first] = receiver
+                nodes[second] = giver
 
             bounds = _bounds(shares, _ORDER_SLACK)
             _Balancer(loads, shares, bounds, segments_of(self.lists), slots_of.__getitem__, givers, swap).run()
@@ -482,10 +494,13 @@ class _Balancer:
         givers: Callable[[int, int], Sequence[int]],
         hand_over: Callable[[int, int, int], None],
     ) -> None:
-        self.loads, self.shares = loads, shares
+        self.loads = loads
+        self.shares = shares
         self.low, self.high = bounds
         self.segments = segments
-        self.near, self.givers, self.hand_over = near, givers, hand_over
+        self.near = near
+        self.givers = givers
+        self.hand_over = hand_over
         # By node, once all its slots were searched: no others can give it a slot. Later searches end when they have these.
         self.possible_givers: dict[int, set[int]] = {}
 
@@ -511,8 +526,10 @@ class _Balancer:
 
         One node gives a whole segment if it can. With a choice for each slot, equally loaded nodes would take turns.
         """
-        loads, shares = self.loads, self.shares
-        giver, segment = _GAP, range(0)
+        loads = self.loads
+        shares = self.shares
+        giver = _GAP
+        segment = range(0)
         for slot in self.near(receiver):
             if loads[receiver] >= bound[receiver]:
                 return
@@ -567,7 +584,9 @@ class _Balancer:
         def movable(giver: int, receiver: int) -> Iterator[int]:
             yield from (slot for slot in self.near(receiver) if giver in self.givers(receiver, slot))
 
-        first, last, candidates = hops[0][0], hops[-1][1], [movable(*hop) for hop in hops]
+        first = hops[0][0]
+        last = hops[-1][1]
+        candidates = [movable(*hop) for hop in hops]
         while self.loads[first] > bound[first] and self.loads[last] < goal:
             slots: list[int] = []
             for each in candidates:

@@ -108,7 +108,8 @@ def slot_point(slot: int, slots: int = SLOTS) -> int:
 
 def points_of(name: str, weight: float) -> list[int]:
     """The points of one node. If its weight changes, points are added or removed at the end, and none moves."""
-    prefix, count = name.encode() + b"#", max(VIRTUAL_NODES_MIN, round(VIRTUAL_NODES * weight))
+    prefix = name.encode() + b"#"
+    count = max(VIRTUAL_NODES_MIN, round(VIRTUAL_NODES * weight))
     return [xxh3_128_intdigest(prefix + b"%d" % number) for number in range(count)]
 
 
@@ -145,7 +146,8 @@ class Ring:
 
     def walk(self, slot: int) -> Iterator[int]:
         """The nodes in their order clockwise from a slot. The first N are Dynamo's preference list."""
-        first, seen = self.first[slot], set[int]()
+        first = self.first[slot]
+        seen = set[int]()
         for index in chain(range(first, len(self._nodes)), range(first)):
             node = self._nodes[index]
             if node not in seen:

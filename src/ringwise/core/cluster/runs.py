@@ -41,7 +41,8 @@ def coalesced(table: Sequence[PreferenceList], most: int) -> list[PreferenceList
     Short runs are merged, and get the nodes that hold most of their slots. The result ignores shares, racks and hosts.
     """
     sets = [tuple(sorted(owners)) for owners in table]
-    runs, shortest = runs_of(sets), 1
+    runs = runs_of(sets)
+    shortest = 1
     while len(merged := _merged(runs, shortest)) > most:
         shortest += 1
     for run in merged:

@@ -166,7 +166,8 @@ def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
         return None
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet: start all nodes on empty directories")
-    gone, before = document.former_ids.union(lost), dict(document.settled)
+    gone = document.former_ids.union(lost)
+    before = dict(document.settled)
     members = [
         each if each.weight or each.id in gone else structs.replace(each, weight=before.get(each.id) or 1.0)
         for each in document.members
@@ -496,7 +497,8 @@ class _Draft:
         for slot, node, number in slots:
             if room[node]:
                 room[node] -= 1
-                self._numbers[slot], self._changed[slot] = number, self._epoch
+                self._numbers[slot] = number
+                self._changed[slot] = self._epoch
         return bool(slots)
 
     def cancel(self, lost: NodeId | None = None, *, is_removed: bool = False) -> None:
@@ -524,7 +526,9 @@ class _Draft:
         """The next document. When no slot has to move any more, removed members are out, and the change ends with the last
         member that leaves."""
         before = self._before
-        members, former, voters = before.members, before.former, before.voters
+        members = before.members
+        former = before.former
+        voters = before.voters
         if not (self.has_moves or changes.get("unplanned", before.unplanned)):
             former = [
                 *former,
@@ -535,7 +539,8 @@ class _Draft:
             voters = choose_voters([member for member in members if member.weight], voters)
             changes["lost"] = [node for node in before.lost if node not in gone]
             if all(member.weight for member in members):
-                changes["settled"], changes["settled_copies"] = [], []
+                changes["settled"] = []
+                changes["settled_copies"] = []
         former = former[-max(FORMER_MAX, len(members)) :]
         return before.successor(members=members, former=former, voters=voters, table=self.table(members), **changes)
 
@@ -559,7 +564,8 @@ def _route(
     host_of = {owner: machine_of(members[owner]) for owner in present + planned}
     lists = [present]
     for datacenter in sorted(surplus, key=surplus.__getitem__):
-        before, after = within(present, datacenter), within(planned, datacenter)
+        before = within(present, datacenter)
+        after = within(planned, datacenter)
         if set(before) != set(after):
             others = tuple(owner for owner in lists[-1] if owner not in before)
             lists += [others + owners for owners in steps(before, after, host_of)]

@@ -194,7 +194,8 @@ class Topology:
         """
         if node in self.members or node not in self.former:
             return node if node in self.members else None
-        name, epoch = self.former[node].name, self.former[node].epoch
+        name = self.former[node].name
+        epoch = self.former[node].epoch
         if any(each.how != REPLACED for each in self.former.values() if each.name == name and each.epoch >= epoch):
             return None
         return next((member.id for member in self.members.values() if member.name == name), None)
@@ -274,7 +275,8 @@ class Topology:
         self.local.replace(list(map(self._local, serving)) if self.spans_datacenters else serving, numbers)
         self.set_slow(self.slow)
         if self._layout != (layout := (document.table.slots, sets)):  # A FLUSHDB, for one, moves no slot.
-            self._layout, self._set_sizes = layout, {}
+            self._layout = layout
+            self._set_sizes = {}
             self.owner_set[:] = itemgetter(*numbers)(sets)  # faster than a loop
         return True
 

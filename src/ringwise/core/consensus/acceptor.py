@@ -108,7 +108,8 @@ class StepAcceptor(VoteTable):
         if self._early is not None:
             self.when_loaded(partial(self.receive_several, link, message))
             return
-        chunk, epoch = decode_chunk(message.chunk), message.epoch
+        chunk = decode_chunk(message.chunk)
+        epoch = message.epoch
         rows = zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True)
         steps = list(zip(message.names, message.ballots, islice(rows, len(message.names)), strict=True))
         vote = self._vote_on_all(link.peer, message, chunk)
@@ -137,7 +138,8 @@ class StepAcceptor(VoteTable):
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
         """R11: adds the SETs that the changes may hide. The holder has to know of them before any owner stores a change."""
-        rows, passed = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True), []
+        rows = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True)
+        passed = []
         room = self._config.frame_bytes_max
         for slot, row_key, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.row_keys)):
             if room > 0 and (self._store.find(slot, row_key) or b"")[records.CHECKSUM] != base[records.CHECKSUM]:
@@ -171,18 +173,23 @@ class StepAcceptor(VoteTable):
     def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
         """It counts only after `tell`."""
         # hot path
-        topology, name, ballot = self._topology, message.name, message.ballot
+        topology = self._topology
+        name = message.name
+        ballot = message.ballot
         if refusal := self.refusal(holder, message.epoch, name, message.slot):
             return StepVote(message.id, refusal)
         if ballot == NO_BALLOT and isinstance(message, PrepareStep):
             return self._look(message)
-        group, is_near = self._group(name, message.slot, message.scope), holder not in topology.distant
-        promised, crossing = group.promised, NO_BALLOT
+        group = self._group(name, message.slot, message.scope)
+        is_near = holder not in topology.distant
+        promised = group.promised
+        crossing = NO_BALLOT
         if isinstance(message, PrepareStep):
             if message.settled > group.settled:
                 self._settle(group, message.settled)
             if is_near and (other := self.groups.get(name + LOCAL_LANE if group.lane == name else name)):
-                promised, crossing = max(promised, other.near), self._crossing(other)
+                promised = max(promised, other.near)
+                crossing = self._crossing(other)
             # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
             if name in message.row_keys and self.reservations.is_held_by_other(holder, name):
                 return StepVote(message.id, messages.OUTBID, promised)
@@ -256,7 +263,8 @@ class StepAcceptor(VoteTable):
 
     def note_logged(self) -> None:
         """The log has all of this turn."""
-        store, waiting = self._store, self.waiting
+        store = self._store
+        waiting = self.waiting
         if store.failed or not store.waits_for_sync:
             due = [*waiting]
             waiting.clear()

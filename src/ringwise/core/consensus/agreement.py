@@ -120,7 +120,9 @@ class Agreement:
         if newest.changes and newest.ballot != self._pending_ballot:
             self._pending_ballot = newest.ballot
             return self.prepare(row_keys, checksums, only_reads=False)
-        is_logged, crossing, differing = True, NO_BALLOT, set[int]()
+        is_logged = True
+        crossing = NO_BALLOT
+        differing = set[int]()
         for vote in _agreeing(round_):
             is_logged = is_logged and vote.is_logged
             crossing = max(crossing, vote.crossing)
@@ -148,7 +150,8 @@ class Agreement:
 
         A check without grants asks no further owner. If it fails, the steps get a lease, which learns to avoid a slow owner.
         """
-        acceptor, lease = self._acceptor, self._lease
+        acceptor = self._acceptor
+        lease = self._lease
         ended = Future()
         round_, head = self._new_round(ended, has_fixed_voters=lease.has_no_grants)
         if not lease.owners and not self.is_majority_up(self.scope):
@@ -206,7 +209,8 @@ class Agreement:
 
     def _ask_to_accept(self, changes: bytes, may_be_stored: bool) -> Round:
         """Logs this node's own vote, asks the others, and returns the round when it has ended."""
-        lease, shared = self._lease, self._shared
+        lease = self._lease
+        shared = self._shared
         ended = Future()
         round_, head = self._new_round(ended)
         is_chosen = may_be_stored and self._is_any_other_enough(round_.replicas)
@@ -263,7 +267,8 @@ class Agreement:
 
     def end(self, is_stored: bool) -> None:
         """Settles the ballot if it has left nothing open. `is_stored` says that a majority has stored what was accepted."""
-        phase, self.phase = self.phase, ENDED
+        phase = self.phase
+        self.phase = ENDED
         assert phase is not ENDED
         queue = self._queue
         if phase is CHECKING:

@@ -153,7 +153,8 @@ class Writer:
     def count_ended(self) -> None:
         self._awaited -= 1
         if not self._awaited and self._then is not None:
-            then, self._then = self._then, None
+            then = self._then
+            self._then = None
             then()
 
 

@@ -104,7 +104,9 @@ class FastPath(NodeProtocol):
 
     def _run_and_accept(self, proposal: _Proposal, record: bytes, is_on_fiber: bool) -> None:
         # hot path
-        queue, prepare, change = proposal.queue, proposal.prepare, proposal.change
+        queue = proposal.queue
+        prepare = proposal.prepare
+        change = proposal.change
         draft = self._keys.draft_of(change, record, False, queue.lease)
         fiber = current() if is_on_fiber else None
         if prepare.receipt and self._is_first_run(queue, prepare.receipt):
@@ -122,7 +124,8 @@ class FastPath(NodeProtocol):
         elif row is None:
             self._settle_unchanged(proposal)
         elif self._keys.admits(change, proposal.begin_again, proposal):  # After the accept, it is too late to refuse.
-            change.after, change.row = after, row
+            change.after = after
+            change.row = row
             if draft.receipt is not None and (receipt := draft.receipt.whole()):
                 proposal.receipt = self._receipt_of(proposal, receipt)
             self._accept_here(proposal)
@@ -155,7 +158,8 @@ class FastPath(NodeProtocol):
         return after, small_row(change, after)
 
     def _receipt_of(self, proposal: _Proposal, record: bytes) -> Change:
-        slot, row_key = proposal.queue.slot, proposal.prepare.receipt
+        slot = proposal.queue.slot
+        row_key = proposal.prepare.receipt
         row = slot, row_key, b"", record
         return Change(proposal.writer, slot, row_key, proposal.queue.bucket, proposal.change.level, b"", record, 0, row)
 
@@ -164,7 +168,9 @@ class FastPath(NodeProtocol):
     def _accept_here(self, proposal: _Proposal) -> None:
         """Logs this node's own vote. The other owner is asked at the end of the turn."""
         # hot path
-        queue, change, topology = proposal.queue, proposal.change, self._topology
+        queue = proposal.queue
+        change = proposal.change
+        topology = self._topology
         assert not queue.lease.has_lapsed, "it has not waited since its grant"
         assert not self._acceptor.is_open(queue.row_key), "no step is open at this node when it accepts"
         ballot = queue.lease.take_ballot()
@@ -183,7 +189,8 @@ class FastPath(NodeProtocol):
         if self._journal.entries and not self._store.failed:
             self._acceptor.after_log(self._send)
             return
-        unsent, self._unsent = self._unsent, defaultdict(list)
+        unsent = self._unsent
+        self._unsent = defaultdict(list)
         for (_, _, _, epoch, is_synced), proposals in unsent.items():
             if is_synced:
                 self._shared.synced_log.after(partial(self._begin_rounds, proposals, epoch))
@@ -199,7 +206,10 @@ class FastPath(NodeProtocol):
                 self._begin_round(some, epoch)
 
     def _begin_round(self, proposals: list[_Proposal], epoch: int) -> None:
-        names, ballots, rows, receipts = [], [], [], {}
+        names = []
+        ballots = []
+        rows = []
+        receipts = {}
         for at, each in enumerate(proposals):
             names.append(each.queue.row_key)
             ballots.append(each.prepare.ballot)
@@ -207,7 +217,8 @@ class FastPath(NodeProtocol):
             if each.receipt is not None:
                 receipts[at] = each.receipt.row
         columns = [*zip(*rows, *receipts.values(), strict=True)]
-        level, voters = proposals[0].change.level, proposals[0].queue.lease.owners
+        level = proposals[0].change.level
+        voters = proposals[0].queue.lease.owners
         then = partial(self._end_round, proposals, voters)
         round_ = Round(self._keys.rounds, names[0], columns[0], epoch, level, then)
         head = round_.id, epoch, self._clock.last
@@ -228,7 +239,9 @@ class FastPath(NodeProtocol):
 
     def _store_chosen(self, proposal: _Proposal, stored_at: NodeId) -> None:
         # hot path
-        change, receipt, writer = proposal.change, proposal.receipt, proposal.writer
+        change = proposal.change
+        receipt = proposal.receipt
+        writer = proposal.writer
         proposal.is_chosen = True
         lease = proposal.queue.lease
         if self._topology.epoch != lease.epoch and self._keys.is_stale(lease):
@@ -288,5 +301,6 @@ def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Pro
         size += own_size
         if at > start and (size > bytes_max or at - start == FRAME_STEPS_MAX):
             yield proposals[start:at]
-            start, size = at, own_size
+            start = at
+            size = own_size
     yield proposals[start:]

@@ -73,8 +73,11 @@ class Inquiry(NodeProtocol):
         super().__init__(shared)
         self._run_step = run
         self._terms = keys.terms
-        self._steps, self._failure = steps, failure
-        self._bucket, self._slot, self._name = queue.bucket, queue.slot, queue.row_key
+        self._steps = steps
+        self._failure = failure
+        self._bucket = queue.bucket
+        self._slot = queue.slot
+        self._name = queue.row_key
         self._level = queue.lease.level
         self._fenced = ending.written if queue.lease.is_exact else b""
         self._undecided = ending.undecided
@@ -103,7 +106,8 @@ class Inquiry(NodeProtocol):
 
     def _find_out(self, job: Job) -> bytes:
         """Returns what became of the change: _TAKEN, _DROPPED or _UNTOLD."""
-        level, change = self._level, self._undecided
+        level = self._level
+        change = self._undecided
         # A level that needs more than a majority may not be reached by the leaseholder that finishes the steps.
         is_majority_enough = level.w == MAJORITY and level.write_scope == level.read_scope != EACH
         if change is None or self._dot is None or not is_majority_enough:

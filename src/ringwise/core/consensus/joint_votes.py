@@ -68,11 +68,13 @@ class JointVotes(NodeProtocol):
 
     def begin(self, proposal: Proposal, groups: Iterable[BulkGroup]) -> JointVote:
         # hot path
-        named, topology = {each.name: each for each in groups}, self._topology
+        named = {each.name: each for each in groups}
+        topology = self._topology
         slots = {topology.owner_set[each.slot]: each.slot for each in named.values()}
         must_tell = max([len(topology.owners[slot]) for slot in slots.values()]) > 3
         vote = JointVote(proposal, named, self._now.now_ms, proposal.peer not in topology.distant, must_tell)
-        self.all[vote], self.by_ballot[proposal.ballot] = None, vote
+        self.all[vote] = None
+        self.by_ballot[proposal.ballot] = vote
         self.open.update(dict.fromkeys(named, vote))
         if proposal.is_synced:
             self._shared.synced_log.note()
@@ -84,8 +86,10 @@ class JointVotes(NodeProtocol):
         # hot path
         if self._store.failed:
             return
-        proposal, groups = vote.proposal, vote.groups.values()
-        slots, intents = [each.slot for each in groups], [each.intent or b"" for each in groups]
+        proposal = vote.proposal
+        groups = vote.groups.values()
+        slots = [each.slot for each in groups]
+        intents = [each.intent or b"" for each in groups]
         chunk = encode_chunk(slots, [*vote.groups], [b""] * len(slots), intents)
         epochs = proposal.epoch, self._topology.epoch
         self._store_row(vote, encode_row(StoredStep(0, proposal.scope, *epochs, proposal.ballot, chunk, True)))

@@ -143,7 +143,8 @@ class KeyQueue(Struct, eq=False):
             if is_full or each.level.code != level.code:
                 break
             count += 1
-        self.running, self.waiting = waiting[:count], waiting[count:]
+        self.running = waiting[:count]
+        self.waiting = waiting[count:]
 
     def keep(self, count: int) -> None:
         """Keeps so many steps running. The others go back to the front of the queue."""
@@ -160,7 +161,8 @@ class KeyQueue(Struct, eq=False):
     def finish(self) -> list[Waiting]:
         """Removes the steps that have run, and returns them."""
         # hot path
-        running, self.running = self.running, []
+        running = self.running
+        self.running = []
         self.needs = NOTHING
         return running
 

@@ -75,7 +75,8 @@ class LateHandover(NodeProtocol):
 
     def _load(self, job: Job, key: bytes) -> bytes | None:
         """Returns the state of a late write, or None if it cannot be read at present."""
-        slot, row_key = slot_of(key), HINTS.row_key(key)
+        slot = slot_of(key)
+        row_key = HINTS.row_key(key)
         if (state := self._store.find(slot, row_key)) is not None:
             return state
         loaded = job.expect(self._peers.me)

@@ -126,7 +126,9 @@ class LeasedKeys(NodeProtocol):
         The read follows on the same links, so nothing has to wait for the answers. A miss asks nobody, unless repair has still
         to compare the owners.
         """
-        peers, slot, row_key = self._peers, key.slot, key.row_key
+        peers = self._peers
+        slot = key.slot
+        row_key = key.row_key
         own = self._store.find(slot, row_key)
 
         def note_remnant() -> None:
@@ -193,7 +195,8 @@ class LeasedKeys(NodeProtocol):
             self.writes.batches.avoid_proposed(key.row_key)
         if is_merged:
             self._clock.follow(versions.max_stamp(record), wall_ms)
-        evicted_stamp, stamp = None, 0
+        evicted_stamp = None
+        stamp = 0
         if record or key.all_answered is None:
             if lease.is_exact and not (key.bucket.grouped or lease.level.synced):
                 stamp = self._stamp(lease, record)
@@ -205,7 +208,8 @@ class LeasedKeys(NodeProtocol):
 
     def hide_evicted(self, draft: Draft, slot: int) -> None:
         """Puts a tombstone below the changes of a key that a majority lacks. It hides another owner's old copy (S7)."""
-        draft.evicted_stamp, draft.stamp = max(self._eviction.may_lack_upto(slot), draft.stamp), 0
+        draft.evicted_stamp = max(self._eviction.may_lack_upto(slot), draft.stamp)
+        draft.stamp = 0
         self._clock.follow(draft.evicted_stamp + 2, self._now.wall_ms)
 
     def make_linearizable(self, draft: Draft, row_key: bytes) -> None:

@@ -28,7 +28,8 @@ class Unmerged(NamedTuple):
 
 def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
     """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. It may pause."""
-    chunk, unmerged = decode_chunk(changes), Unmerged({}, {}, set())
+    chunk = decode_chunk(changes)
+    unmerged = Unmerged({}, {}, set())
     for row_key, sent in paced(zip(chunk.row_keys, chunk.records, strict=True)):
         if not sent:  # it names the decision on an intent (R17)
             continue

@@ -127,7 +127,8 @@ class Proposer:
                 return
             if self._may_go_on(survey) and (writes := self._write_set(survey)) is not None:
                 break
-        self._writes, agreement = writes, self._agreement
+        self._writes = writes
+        agreement = self._agreement
         if agreement is None or not (writes.chunk or (agreement.has_doubt and agreement.may_accept)):
             writes.store(b"")
             return
@@ -137,7 +138,8 @@ class Proposer:
 
     def _run_and_prepare(self) -> Survey:
         """Runs the steps and has their keys compared, until their outcomes rest on what a majority has."""
-        reads, is_just_confirmed = self.reads, False
+        reads = self.reads
+        is_just_confirmed = False
         while True:
             if reads.is_outdated:
                 self._run(reads.run_steps)
@@ -175,7 +177,9 @@ class Proposer:
             raise self.reads.failure
 
     def _check_lease(self) -> None:
-        reads, queue, lease = self.reads, self._queue, self._lease
+        reads = self.reads
+        queue = self._queue
+        lease = self._lease
         is_of_no_use = not (queue.running or reads.pending or reads.ends_other_lane) and queue.waiting
         if is_of_no_use or self._keys.is_stale(lease) or (reads.is_sloppy and self._agreement is not None):
             raise LeaseLost
@@ -195,25 +199,32 @@ class Proposer:
 
     def _note_change(self) -> None:
         """Counts a change under a run, and makes plain SETs wait after several. Busy keys would else never pass together."""
-        queue, now = self._queue, self._shared.now
+        queue = self._queue
+        now = self._shared.now
         self._changes += 1
         is_time_short = self._long_runs > 1 or self._keys.share_used(self._lease) > ROUNDS_SHARE / 2
         if self._unlock is None and (self._changes >= CHANGES_BEFORE_LOCK or is_time_short):
-            self._unlock, self._rounds, self._long_runs = self._keys.delay_sets(queue.slot, queue.row_key), 0, 0
+            self._unlock = self._keys.delay_sets(queue.slot, queue.row_key)
+            self._rounds = 0
+            self._long_runs = 0
             self._gives_up_ms = now.now_ms + self._shared.config.request_timeout_ms * now.slowness
 
     def _let_sets_pass(self) -> None:
         if self._unlock is not None:
             self._unlock()
-            self._unlock, self._gives_up_ms = None, inf
+            self._unlock = None
+            self._gives_up_ms = inf
 
     def _needs_promise(self, survey: Survey) -> bool:
         """Returns whether the run needs a prepare, or a further one.
 
         An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open.
         """
-        reads, agreement, used = self.reads, self._agreement, survey.used
-        queue, lease = self._queue, self._lease
+        reads = self.reads
+        agreement = self._agreement
+        used = survey.used
+        queue = self._queue
+        lease = self._lease
         if agreement is None:
             if lease.has_no_grants or reads.ends_other_lane:
                 return lease.is_exact
@@ -226,7 +237,8 @@ class Proposer:
 
     def _begin_round(self, is_counted: bool) -> bool:
         """Counts a round. Returns False if it has refused the steps that still look for keys, and the others run again."""
-        queue, self._rounds = self._queue, self._rounds + is_counted
+        queue = self._queue
+        self._rounds = self._rounds + is_counted
         if self._rounds > LOCKED_ROUNDS_MAX and self._shared.now.now_ms > self._gives_up_ms:
             raise Busy(KEEPS_CHANGING)
         if not (is_counted and self._rounds > 2 and self._keys.share_used(self._lease) > ROUNDS_SHARE):
@@ -240,14 +252,16 @@ class Proposer:
 
     def _prepare(self, compared: list[UsedKey], writes: bool, may_check: bool = True) -> bool:
         """Has the owners compare these keys. Returns whether a majority has just kept its promise."""
-        reads, lease = self.reads, self._lease
+        reads = self.reads
+        lease = self._lease
         if not self._begin_round(is_counted=bool(compared)):
             return False
         only_checks = may_check and self._agreement is None and not writes and self._may_check(compared)
         if lease.has_no_grants and not only_checks:
             raise LeaseLost
         agreement = self._agreement or self._new_agreement()
-        row_keys, checksums = [each.row_key for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
+        row_keys = [each.row_key for each in compared]
+        checksums = [each.record[:CHECKSUM_BYTES] for each in compared]
         asked = lease.prepare
         if only_checks:
             promise = agreement.check(row_keys, checksums)
@@ -265,7 +279,8 @@ class Proposer:
         return True
 
     def _new_agreement(self) -> Agreement:
-        queue, scope = self._queue, self._lease.level.read_scope
+        queue = self._queue
+        scope = self._lease.level.read_scope
         if not self.reads.ends_other_lane:
             scope = self._keys.acceptor.scope_at(queue.slot, scope)
         self._agreement = Agreement(self._shared, self._keys.rounds, queue, scope)
@@ -315,7 +330,8 @@ class Proposer:
         if agreement.is_majority_up(level.read_scope):
             agreement.end(is_stored=False)
             self._lease.change_level(level)
-            self._agreement, self._rounds = None, 0
+            self._agreement = None
+            self._rounds = 0
             self.reads.turn_to_other_lane()
         elif not self._lease.level.sloppy:
             raise Busy(NOT_FINISHED)
@@ -324,7 +340,9 @@ class Proposer:
 
     def _may_go_on(self, survey: Survey) -> bool:
         """Waits for a large copy (V11) or a backup (S8) if necessary. Returns False if it has, and the survey is old."""
-        reads, queue, pause = self.reads, self._queue, self._keys.pause
+        reads = self.reads
+        queue = self._queue
+        pause = self._keys.pause
         if reads.pending and reads.lacking:
             # If no owner has the copy, none has stored the changes, or ever can. Else they wait for that owner.
             if not wait(partial(self._keys.copying.ask_if_lost, queue.slot, *reads.lacking.popitem())):
@@ -347,7 +365,8 @@ class Proposer:
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
         """Returns the changes of the last run, or None if the survey has become old meanwhile."""
-        reads, is_agreed = self.reads, self._agreement is not None
+        reads = self.reads
+        is_agreed = self._agreement is not None
         writes = WriteSet(reads, self._keys, self._shared, self._queue)
         self._shared.long_steps.run(self._queue.slot, writes.gather, survey.used, is_agreed)
         if len(survey.used) > PACED_AT_ONCE:
@@ -388,7 +407,9 @@ class Proposer:
 
     def _end(self, failure: Failure | None, undecided: Undecided | None) -> Ending:
         """Lets go of all that the proposer has used, and gives the steps their outcomes."""
-        reads, queue, writes = self.reads, self._queue, self._writes
+        reads = self.reads
+        queue = self._queue
+        writes = self._writes
         is_writing = writes is not None and writes.is_writing
         self._let_go(is_stored=is_writing and failure is None)
         if reads.pending or reads.ends_other_lane:  # The steps have not run.

@@ -43,7 +43,8 @@ from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 
 # Of one step, as many as a full MULTI can make, and of the steps before it in its attempt. Together they fit into a frame.
-CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
+CHANGES_BYTES_MAX = 48 * 1024 * 1024
+SHARED_BYTES_MAX = 4 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 
 
@@ -96,16 +97,22 @@ class ReadSet(Drafts):
     def __init__(
         self, keys: LeasedKeys, shared: SharedState, queue: KeyQueue, is_read: bool, before_scan: Work
     ) -> None:
-        self._keys, self._shared, self._queue, self._before_scan = keys, shared, queue, before_scan
+        self._keys = keys
+        self._shared = shared
+        self._queue = queue
+        self._before_scan = before_scan
         self._is_name_read = is_read  # the key with the name of the group, by the grants
         self._is_name_remnant = queue.bucket.evicts and keys.has_lost_last_write(queue.lease)  # before any read repair
         self.used_keys: dict[bytes, UsedKey] = {}
         self._listed: list[bytes] | None = None
-        self.is_reserved, self.is_linearizable, self._marks = bool(queue.lease.owners), queue.lease.level.synced, False
+        self.is_reserved = bool(queue.lease.owners)
+        self.is_linearizable = queue.lease.level.synced
+        self._marks = False
         self.pending = b""  # changes of an earlier holder, which run in the place of the steps
         self.late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
         self.ends_other_lane = False  # it runs no steps, and they begin again afterwards
-        self.is_outdated, self._has_loaded = True, False
+        self.is_outdated = True
+        self._has_loaded = False
         self._awaited = 0  # reads, loads or writes
         self._all_ended: Future | None = None
         self.failure: Failure | None = None  # of one of these
@@ -126,10 +133,12 @@ class ReadSet(Drafts):
         return draft
 
     def _use(self, key: bytes) -> UsedKey:
-        queue, bucket = self._queue, self.bucket
+        queue = self._queue
+        bucket = self.bucket
         if key != queue.key and not bucket.grouped and bucket.group_of(key) != queue.key:
             raise OutOfReach(bucket, key)
-        row_key, is_read = bucket.heads[len(key)] + key, self._is_name_read and key == queue.key
+        row_key = bucket.heads[len(key)] + key
+        is_read = self._is_name_read and key == queue.key
         held = self.used_keys[key] = UsedKey(self, key, queue.slot, row_key, bucket, queue.lease.level, is_read)
         return held
 
@@ -156,7 +165,9 @@ class ReadSet(Drafts):
 
     def _load(self, held: UsedKey) -> None:
         """B4: the first cold key brings all that the steps name, because to wait for them one by one would be slow."""
-        row_keys, slot, queue = [held.row_key], held.slot, self._queue
+        row_keys = [held.row_key]
+        slot = held.slot
+        queue = self._queue
         if not self._has_loaded:
             self._has_loaded = True
             named = (key for each in queue.running for key in (each.key, *each.step.named_keys()))
@@ -201,7 +212,8 @@ class ReadSet(Drafts):
         return listed + [key for key, draft in self.drafts.items() if draft.visible() is not None]
 
     def _scan(self) -> list[bytes]:
-        keys, cursor = list[bytes](), 0
+        keys = list[bytes]()
+        cursor = 0
         for _ in range(0, LISTED_MAX + 1, PAGE_NAMES):
             page: Page = wait(partial(self._keys.scan, cursor, PAGE_NAMES, self._queue.lease.level, bucket=self.bucket))
             keys += [key for key, _ in page.found]
@@ -214,7 +226,8 @@ class ReadSet(Drafts):
     def run_steps(self) -> None:
         self._begin_run(self._shared.now.wall_ms)
         if self.pending:
-            staged, evicted_upto = self._keys.copying.local, self._keys.evicted_upto(self._queue)
+            staged = self._keys.copying.local
+            evicted_upto = self._keys.evicted_upto(self._queue)
             try:
                 self.late, self.lacking, self.passed = merge_pending(self, self.pending, staged, evicted_upto)
             except Aborted as aborted:
@@ -234,10 +247,15 @@ class ReadSet(Drafts):
 
     def run_on_drafts(self) -> None:
         """B6: the steps behind a long one wait for the next reservation."""
-        queue, fiber = self._queue, current()
-        self.outcomes, self.unsure_steps, self._size, waits = [], [], 0, fiber.waits
+        queue = self._queue
+        fiber = current()
+        self.outcomes = []
+        self.unsure_steps = []
+        self._size = 0
+        waits = fiber.waits
         for waiting in queue.running:
-            self._is_unsure, self._marks = False, waiting.asked.linearizable
+            self._is_unsure = False
+            self._marks = waiting.asked.linearizable
             outcome = self._outcome(waiting, waiting.step) if waiting.level.code == queue.lease.level.code else None
             if self.failure or self.pending or self.ends_other_lane:
                 return
@@ -280,7 +298,8 @@ class ReadSet(Drafts):
             self._queue.keep(max(1, len(self._queue.running) // 2))
 
     def take_pending(self, changes: bytes) -> None:
-        self.pending, self.is_outdated = changes, True
+        self.pending = changes
+        self.is_outdated = True
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
@@ -347,7 +366,8 @@ class ReadSet(Drafts):
         if len(self.drafts) > PACED_AT_ONCE and not is_in_slices():
             return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
         survey = Survey(current().waits, bool(self.pending), True, [], [], [], [])
-        find, evicts = self._shared.store.find, self.bucket.evicts
+        find = self._shared.store.find
+        evicts = self.bucket.evicts
         for key, draft in paced_if_many(self.drafts.items()):
             survey.used.append(held := self.used_keys[key])
             if draft.sum is not None:
@@ -452,11 +472,13 @@ class ReadSet(Drafts):
     # -- for its keys (used_key.py)
 
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None:
-        held.is_read, held.is_alike = True, False
+        held.is_read = True
+        held.is_alike = False
         local = self._shared.store.find(held.slot, held.row_key)
         self.is_outdated |= not is_same_record(local, held.local)  # the run has not used what was read
         if record and not is_same_record(local or b"", record):
-            held.others, self.is_outdated = record, True
+            held.others = record
+            self.is_outdated = True
             self._keys.holding.add(self)
         if record and held.key == self._queue.key:
             held.is_remnant |= self._is_name_remnant
@@ -495,4 +517,5 @@ class ReadSet(Drafts):
         self._keys.holding.discard(self)
         for held in self.used_keys.values():
             self._shared.store.unpin(held.row_key)
-        self.used_keys, self.drafts = {}, {}
+        self.used_keys = {}
+        self.drafts = {}

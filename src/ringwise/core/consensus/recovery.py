@@ -63,7 +63,10 @@ class Settling(NodeProtocol):
         finish: Callable[[bytes, Level, Bucket], None],
     ) -> None:
         super().__init__(shared)
-        self._acceptor, self._reservations, self._pause, self._finish = acceptor, reservations, pause, finish
+        self._acceptor = acceptor
+        self._reservations = reservations
+        self._pause = pause
+        self._finish = finish
         # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
         self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
         self._timer = self._timers.add(self._go_on, acceptor.got_groups)
@@ -71,7 +74,8 @@ class Settling(NodeProtocol):
     @property
     def is_quiescent(self) -> bool:
         """V8: changes that are finished later may have an old value. After a start, all that are in a row count as pending."""
-        acceptor, since_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms
+        acceptor = self._acceptor
+        since_ms = self._now.now_ms - self._config.request_timeout_ms
         are_rows_new = next(iter(acceptor.logged_ms.values()), inf) > since_ms
         are_rows_new &= all(each.accepted_ms > since_ms for each in acceptor.joint.all if each.row)
         return (
@@ -79,7 +83,8 @@ class Settling(NodeProtocol):
         )
 
     def _go_on(self) -> float:
-        acceptor, timeout_ms = self._acceptor, self._timeout_ms
+        acceptor = self._acceptor
+        timeout_ms = self._timeout_ms
         if not acceptor.is_loaded:
             acceptor.load()
             return SOON
@@ -97,7 +102,9 @@ class Settling(NodeProtocol):
 
     def _check_joint_votes(self) -> bool:
         """Forgets those that are settled, and takes those apart whose lease has ended. Returns whether there may be more."""
-        acceptor, now_ms, count = self._acceptor, self._now.now_ms, 0
+        acceptor = self._acceptor
+        now_ms = self._now.now_ms
+        count = 0
         over_ms = min(now_ms - self._timeout_ms * FORGET_SHARE, next(iter(acceptor.checks.values()), inf))
         settled = acceptor.joint.to_forget
         while settled and settled[0].used_ms < over_ms and count < CHECKED_MAX:
@@ -110,7 +117,8 @@ class Settling(NodeProtocol):
 
     def _shrink_some(self) -> bool:
         """Also the rows of groups that are never idle. Returns whether there may be more."""
-        acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
+        acceptor = self._acceptor
+        old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
         lanes = list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX))
         for lane in lanes:
@@ -122,10 +130,13 @@ class Settling(NodeProtocol):
 
     def _check_some(self) -> bool:
         """Forgets some groups, finishes their steps, or tells their owners. Returns whether there may be more."""
-        acceptor, blocked = self._acceptor, 0
+        acceptor = self._acceptor
+        blocked = 0
         notices: _Notices = defaultdict(list)
-        idle_ms, over_ms = self._now.now_ms - self._timeout_ms, self._now.now_ms - self._timeout_ms * FORGET_SHARE
-        count, checked_ms = min(CHECKED_MAX, len(acceptor.to_check)), next(iter(acceptor.checks.values()), inf)
+        idle_ms = self._now.now_ms - self._timeout_ms
+        over_ms = self._now.now_ms - self._timeout_ms * FORGET_SHARE
+        count = min(CHECKED_MAX, len(acceptor.to_check))
+        checked_ms = next(iter(acceptor.checks.values()), inf)
         for _ in range(count):
             group = acceptor.to_check.popleft()
             name = group.name
@@ -191,7 +202,8 @@ class Settling(NodeProtocol):
     def holds_up(self, peer: NodeId) -> bool:
         """T4: whether this node must not list its keys for a peer yet, since steps from before a change of owners are open here,
         or the peer is a new owner and has not heard of them."""
-        acceptor, topology = self._acceptor, self._topology
+        acceptor = self._acceptor
+        topology = self._topology
         acceptor.load()
         if self._reservations.has_older():  # R11
             return True

@@ -114,12 +114,14 @@ class RollCalls(NodeProtocol):
 
     def link_down(self, peer: NodeId) -> None:
         self._silent_ms.pop(peer, None)
-        self._doubted_ms, self.is_on = self._now.now_ms, True
+        self._doubted_ms = self._now.now_ms
+        self.is_on = True
         self._timer.wake()
 
     def _switch(self) -> float:
         """A write counts as out of sight for as long as an old stamp would lie below it."""
-        topology, now_ms = self._topology, self._now.now_ms
+        topology = self._topology
+        now_ms = self._now.now_ms
         self._doubted_ms = inf if self._peers.doubtful(topology.members) else min(self._doubted_ms, now_ms)
         until_ms = self._doubted_ms + self._config.update_lag_ms
         self.is_on = topology.spans_datacenters or now_ms <= until_ms
@@ -142,7 +144,8 @@ class RollCalls(NodeProtocol):
     def _answer(self, question: _Question) -> bool:
         """Returns whether the question has ended, with an answer or because nobody waits for it any more."""
         question.last_id = question.last_id or self._peers.next_id()
-        peer, slots = question.link.peer, set(question.message.slots)
+        peer = question.link.peer
+        slots = set(question.message.slots)
         if self._peers.is_free(peer) and not any(
             isinstance(each, WriteRequest) and each.id < question.last_id and not slots.isdisjoint(each.batch.slots)
             for each in self._peers.unanswered(peer)

@@ -27,7 +27,9 @@ class StepPause:
         self._tell_if_idle()
 
     def end(self) -> None:
-        self.is_on, waiting, self._waiting = False, self._waiting, []
+        self.is_on = False
+        waiting = self._waiting
+        self._waiting = []
         for go_on in waiting:
             go_on()
 

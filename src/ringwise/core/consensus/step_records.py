@@ -35,7 +35,8 @@ def exists(record: bytes, wall_ms: int) -> bool:
 def small_row(held: LeasedKey, after: bytes) -> Row | None:
     """The change as other owners get it; None if it is large. Raises PageUnreadable."""
     # hot path
-    base, sent = held.record[:CHECKSUM_BYTES], after
+    base = held.record[:CHECKSUM_BYTES]
+    sent = after
     if type(after) is not bytes:
         if type(after) is LargeString or size_of_change(held.record, after) > CHANGE_BYTES_MAX:
             return None

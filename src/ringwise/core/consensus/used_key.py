@@ -100,7 +100,9 @@ class Sharing(NullSink):
     """Brings the record of a key to W owners. If that fails, the pending change is the whole string."""
 
     def __init__(self, group: Group, held: UsedKey) -> None:
-        self._group, self._held, self._checksum = group, held, held.record[CHECKSUM]
+        self._group = group
+        self._held = held
+        self._checksum = held.record[CHECKSUM]
         held.shared = b""
 
     def stored(self, index: int, record: bytes) -> None:

@@ -32,8 +32,10 @@ class VoteLoader(NodeProtocol):
         super().__init__(shared)
         self._slot = slot_of(STEPS)  # The rows lie there.
         self._end = self._slot + 1 << POSITION_BITS
-        self._restore, self._then = restore, then
-        self._has_begun, self._tries = False, 0
+        self._restore = restore
+        self._then = then
+        self._has_begun = False
+        self._tries = 0
         self._restored: dict[bytes, tuple[bytes, bytes]] = {}  # Each lane has its ballot, and the checksum of its row.
         self._joint_rows: dict[bytes, bytes] = {}
 
@@ -63,7 +65,8 @@ class VoteLoader(NodeProtocol):
                 if not self._store.load(self._slot, row_key, partial(self._read, lanes, upto, True)):
                     self._has_begun = False
                 return
-            lane, is_fetched = lanes.pop(), False
+            lane = lanes.pop()
+            is_fetched = False
             if row and lane.startswith(JOINT):
                 self._joint_rows[lane] = row
             elif row and lane not in self._restored:

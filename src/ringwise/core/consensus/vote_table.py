@@ -200,7 +200,8 @@ class VoteTable(NodeProtocol):
     # -- votes
 
     def _open_step(self, group: GroupVotes, ballot: bytes, is_near: bool = True) -> None:
-        group.asked, group.near = ballot, ballot if is_near else group.near
+        group.asked = ballot
+        group.near = ballot if is_near else group.near
         if ballot > group.settled:
             self._open.add(group.name)
         self._promise(group, ballot)
@@ -224,7 +225,8 @@ class VoteTable(NodeProtocol):
         elif ballot > group.accepted:
             if not group.changes:
                 group.epoch, group.since_ms = epoch, self._now.now_ms
-            group.accepted, group.changes = ballot, changes
+            group.accepted = ballot
+            group.changes = changes
             self.pending[group.lane] = group
             if has_several_rows(changes):
                 self._pending_groups[group.lane] = changes
@@ -239,7 +241,9 @@ class VoteTable(NodeProtocol):
             self._separate(name)
         group = self.groups.get(name + LOCAL_LANE if scope == LOCAL else name) or self._add(name, slot, scope)
         if scope != group.scope:
-            group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
+            group.scope = scope
+            group.is_known = False
+            group.is_row_old = bool(group.row)
         return group
 
     def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
@@ -322,7 +326,8 @@ class VoteTable(NodeProtocol):
             group.must_tell = True
         if is_synced:
             self._guard(group, row_keys)
-        group.used, group.may_change = (row_keys,), True
+        group.used = (row_keys,)
+        group.may_change = True
         if self.phantoms.watches:
             self.phantoms.note(row_keys)
         return group
@@ -385,7 +390,8 @@ class VoteTable(NodeProtocol):
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
         """`may_lack` says that this node may not have stored the changes yet (R21)."""
         # hot path
-        pending, ballot = self._pending_groups, vote.proposal.ballot
+        pending = self._pending_groups
+        ballot = vote.proposal.ballot
         self.joint.close(vote)
         self._open.difference_update(vote.groups)
         end_pending = self._shared.pending_rows.settle if may_lack else pending.pop
@@ -408,7 +414,8 @@ class VoteTable(NodeProtocol):
 
     def take_apart(self, vote: JointVote) -> None:
         """Gives each group of an open vote its own copy."""
-        proposal, ballot = vote.proposal, vote.proposal.ballot
+        proposal = vote.proposal
+        ballot = vote.proposal.ballot
         self.joint.close(vote)
         for name, each in vote.groups.items():
             group = self.promise(
@@ -429,9 +436,11 @@ class VoteTable(NodeProtocol):
 
     def _copy_settled(self, name: bytes) -> None:
         if (vote := self.joint.settled.pop(name, None)) is not None:
-            group, ballot = self._add(name, vote.groups[name].slot, vote.proposal.scope), vote.proposal.ballot
+            group = self._add(name, vote.groups[name].slot, vote.proposal.scope)
+            ballot = vote.proposal.ballot
             group.promised = group.asked = group.accepted = group.settled = ballot
-            group.near, group.settled_ms = ballot if vote.is_near else NO_BALLOT, vote.used_ms
+            group.near = ballot if vote.is_near else NO_BALLOT
+            group.settled_ms = vote.used_ms
 
     # -- the end of a step
 
@@ -445,7 +454,8 @@ class VoteTable(NodeProtocol):
         # hot path
         if ballot <= group.settled:
             return
-        group.settled, group.is_known = ballot, False
+        group.settled = ballot
+        group.is_known = False
         group.settled_ms = group.used_ms = self._now.now_ms
         if ballot > group.promised:
             self._promise(group, ballot)
@@ -453,7 +463,9 @@ class VoteTable(NodeProtocol):
             self._end_step(group)
             group.may_change &= group.is_row_open
         if ballot >= group.accepted:
-            group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
+            group.accepted = ballot
+            group.changes = b""
+            group.is_row_old = bool(group.row)
             self.pending.pop(group.lane, None)
             if group.lane in self._pending_groups:
                 self._shared.pending_rows.settle(group.lane)
@@ -486,13 +498,16 @@ class VoteTable(NodeProtocol):
 
     def _log(self, group: GroupVotes) -> None:
         if not self._store.failed:
-            lane, epoch, is_open = group.lane, self._topology.epoch, group.asked > group.settled
+            lane = group.lane
+            epoch = self._topology.epoch
+            is_open = group.asked > group.settled
             row = encode_row(
                 StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
             )
             row_key = group.row_key = group.row_key or row_key_of(lane)
             self._journal.store_vote(self._slot, row_key, group.row, row)
-            group.row, group.is_row_old = row[records.CHECKSUM], False
+            group.row = row[records.CHECKSUM]
+            group.is_row_old = False
             group.is_row_open = group.may_change = is_open
             if not lane or (group.is_synced and is_open):
                 self._shared.synced_log.note()
@@ -528,7 +543,8 @@ class VoteTable(NodeProtocol):
         self._open.update(group.name for group in self.groups.values() if group.is_open)
         self.reservations.open_groups = self._open
         self._shared.pending_rows.end_loading()
-        early, self._early = self._early or [], None
+        early = self._early or []
+        self._early = None
         for then in early:
             then()
 
@@ -542,7 +558,8 @@ class VoteTable(NodeProtocol):
         if not stored.changes:
             group.settled = stored.ballot
             return
-        self.pending[lane], self.logged_ms[lane] = group, -inf
+        self.pending[lane] = group
+        self.logged_ms[lane] = -inf
         self._pending_groups[lane] = stored.changes
         if node_in(stored.ballot) == self._peers.me:
             self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again

@@ -41,7 +41,8 @@ class WriteSet:
 
     def gather(self, used: list[UsedKey], is_agreed: bool) -> None:
         """Collects the changes of these keys. It may pause."""
-        reads, rows = self._reads, []
+        reads = self._reads
+        rows = []
         for key in paced_if_many(used):
             after = self._keys.with_tombstone(reads.drafts[key.key])
             self._afters.append((key, after))
@@ -104,7 +105,8 @@ class WriteSet:
 
     def store(self, stored_at: NodeId) -> None:
         """Brings the changes to W owners. Chosen ones stay pending until all are stored, so very many can go in several turns."""
-        queue, left = self._queue, self._afters
+        queue = self._queue
+        left = self._afters
         at_once = PACED_AT_ONCE if self.is_writing else len(left)
         while True:
             if self._begin_writes(left[:at_once], stored_at):
@@ -118,7 +120,9 @@ class WriteSet:
 
     def _begin_writes(self, afters: Afters, stored_at: NodeId) -> bool:
         """Begins the writes of some keys. Returns False if it has had to wait, and has stored nothing."""
-        keys, reads, queue = self._keys, self._reads, self._queue
+        keys = self._keys
+        reads = self._reads
+        queue = self._queue
         changes = [(key, key.local, after) for key, after in afters if after is not key.record]
         for key, _, _ in changes:
             if self._shared.store.find(key.slot, key.row_key) is None:  # A pin does not keep "absent" in memory.

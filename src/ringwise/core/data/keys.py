@@ -40,8 +40,10 @@ _SIZES = [size.to_bytes(2, "big") for size in range(USUAL_KEY_BYTES + 1)]  # of 
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
 _NAME_AT = _REST_AT + 2
-_REST, _NAME = slice(_REST_AT, None), slice(_NAME_AT, None)
-_HEAD, _BUCKET = slice(_NAME_AT), slice(2, _HASH_AT)
+_REST = slice(_REST_AT, None)
+_NAME = slice(_NAME_AT, None)
+_HEAD = slice(_NAME_AT)
+_BUCKET = slice(2, _HASH_AT)
 _PAGE = bytes(HASH_BYTES + 2)
 _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer bytes
 
@@ -123,8 +125,10 @@ def position_in(stored: bytes) -> int:
 def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
     """Returns `position_in`, and the row key of `split_storage_key`, for each storage key."""
     # hot path: most keys are intact, and have no `row`. So it checks their hashes and lengths in columns.
-    names, heads = keys_in(stored), b"".join([key[_HEAD] for key in stored])
-    hashes, lengths = b"".join(map(xxh3_64_digest, names)), pack(f">{len(names)}I", *map(len, names))
+    names = keys_in(stored)
+    heads = b"".join([key[_HEAD] for key in stored])
+    hashes = b"".join(map(xxh3_64_digest, names))
+    lengths = pack(f">{len(names)}I", *map(len, names))
     columns = [heads[at::_NAME_AT] for at in range(_NAME_AT)]
     if columns[_HASH_AT:] != [*(hashes[at::8] for at in range(HASH_BYTES)), lengths[2::4], lengths[3::4]]:
         return [(position_in(key), split_storage_key(key)[1]) for key in stored]

@@ -536,7 +536,8 @@ def state_of(record: bytes) -> bytes:
 
 def _plain_body(state: Record) -> bytes | None:
     """The plain form of a state with one value, or None if it has none."""
-    vector, one = state.vector, state.siblings[0]
+    vector = state.vector
+    one = state.siblings[0]
     if state.cloud or state.world or state.partial or len(vector) > PLAIN_ACTORS_MAX:
         return None
     if one.expiry_ms or one.flags or one.dot not in vector:

@@ -29,7 +29,8 @@ Run: TypeAlias = list[tuple[bytes, bytes]]  # It has (storage key, record) in as
 
 BATCH_SLOTS_MAX = 256  # The receiver's event loop spends some microseconds on each slot of a batch.
 
-_key_in, _record_in = itemgetter(0), itemgetter(1)
+_key_in = itemgetter(0)
+_record_in = itemgetter(1)
 
 
 class RowBatch(Struct, array_like=True):

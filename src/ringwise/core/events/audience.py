@@ -33,7 +33,10 @@ class Audience(NodeProtocol):
         super().__init__(shared)
         self.ending: set[Bucket] = set()
         self.last_load = 0  # that began before a bucket got events
-        self._broker, self._forwarding, self._updates, self._changed = broker, forwarding, updates, changed
+        self._broker = broker
+        self._forwarding = forwarding
+        self._updates = updates
+        self._changed = changed
         self._is_set = bool(published_by(self._topology.document))
         self._unheard_ms: dict[Bucket, float] = {}  # since when
         self._earlier_changes: Iterator[bool] = iter(())
@@ -71,7 +74,8 @@ class Audience(NodeProtocol):
         """Yields until those under way have ended, or for so long that peers would soon take this node for silent."""
         since_ms = self._now.now_ms
         for _ in range(GENERATIONS):
-            request, load = self._peers.last_id, self._loader.last_load
+            request = self._peers.last_id
+            load = self._loader.last_load
             while self._now.now_ms < since_ms + self._timeout_ms / 2 and (
                 self._peers.has_pending(request)
                 or self._loader.has_pending(load)
@@ -96,7 +100,8 @@ class Audience(NodeProtocol):
             return self._review_ms
         self._reviewed, self._review_ms = state, self._now.now_ms + REVIEW_MS
         self._broker.meet_members()
-        now_ms, before = self._now.now_ms, self._unheard_ms
+        now_ms = self._now.now_ms
+        before = self._unheard_ms
         unheard = [each for each in self._buckets if each.has_events and not self._broker.may_hear(each.label)]
         self._unheard_ms = since_ms = {bucket: before.get(bucket, now_ms) for bucket in unheard}
         self.ending = {bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS}

@@ -74,7 +74,9 @@ class ExpiryEvents(NodeProtocol):
         self.away_ms = away_ms
         if restarted_ms:
             away_ms[self._peers.me] = restarted_ms
-        self._reads, self._publish, self._restarted_ms = reads, publish, restarted_ms
+        self._reads = reads
+        self._publish = publish
+        self._restarted_ms = restarted_ms
         # By the owner that has to publish them, each with the monotonic time since when.
         self._kept: defaultdict[NodeId, OrderedDict[Expiry, float]] = defaultdict(OrderedDict)
         self._reading: dict[Expiry, float] = {}
@@ -82,7 +84,8 @@ class ExpiryEvents(NodeProtocol):
             self.known.begin(restarted_ms - KEPT_MS)
 
     def go_on(self) -> float:
-        were_down, self._down = self._down, [each for each in self._topology.members if not self._peers.is_up(each)]
+        were_down = self._down
+        self._down = [each for each in self._topology.members if not self._peers.is_up(each)]
         self.away_ms.update(dict.fromkeys(were_down + self._down, self._now.wall_ms))
         self.known.begin(self._now.certain_ms)
         for expiry in self._take_due():
@@ -106,7 +109,8 @@ class ExpiryEvents(NodeProtocol):
 
     def note(self, expiry: Expiry) -> None:
         """This node's copy of the key has expired."""
-        me, owners = self._peers.me, self._topology.serving[slot_of_row(expiry.row_key)]
+        me = self._peers.me
+        owners = self._topology.serving[slot_of_row(expiry.row_key)]
         if not (bucket := bucket_of(self._shared, expiry.row_key)) or not self._is_news(expiry) or me not in owners:
             return
         first = next(filter(self._peers.is_up, owners))

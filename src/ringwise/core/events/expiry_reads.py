@@ -46,7 +46,9 @@ class ExpiryReads(NodeProtocol):
         self, shared: SharedState, reads: ReadCoordinator, updates: Updates, reservations: Reservations
     ) -> None:
         super().__init__(shared)
-        self._reads, self._updates, self._reserved = reads, updates, reservations.names
+        self._reads = reads
+        self._updates = updates
+        self._reserved = reservations.names
 
     def may_be_in_step(self, bucket: Bucket, key: bytes) -> bool:
         """Whether its group is reserved at this node, or any node has just told of a long step in its slot (B6)."""

@@ -36,4 +36,6 @@ class KnownExpiries:
         """The store has found all expiries up to `done_ms`."""
         self._old_ms = max(self._old_ms, done_ms - LATE_MS)
         if self._old_ms >= self._generation_ms:
-            self._known_before, self._known, self._generation_ms = self._known, {}, wall_ms
+            self._known_before = self._known
+            self._known = {}
+            self._generation_ms = wall_ms

@@ -40,7 +40,10 @@ class Announcement(Sink):
     """The events of one write or step. It is the sink of that, and passes the outcome on. `is_write`: with `stored`."""
 
     def __init__(self, publisher: KeyEvents, bucket: Bucket, sink: Sink, is_write: bool = False) -> None:
-        self._publisher, self.bucket, self._sink, self._is_write = publisher, bucket, sink, is_write
+        self._publisher = publisher
+        self.bucket = bucket
+        self._sink = sink
+        self._is_write = is_write
         self.events: list[tuple[bytes, Event]] = []  # with their keys
         self.is_acknowledged = False
         self.is_expiry = False  # all its events are those of one
@@ -51,7 +54,8 @@ class Announcement(Sink):
     # -- while it runs
 
     def begin(self) -> None:
-        self.events, self._found = [], set()
+        self.events = []
+        self._found = set()
         self._publisher.enqueue(self)
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
@@ -125,7 +129,9 @@ class KeyEvents(NodeProtocol):
         super().__init__(shared)
         self.letters: frozenset[str] = frozenset()  # of the setting, while any bucket has events
         self.tells_misses = False
-        self._publish, self._receivers, self._reads = broker.publish, broker.receivers, reads
+        self._publish = broker.publish
+        self._receivers = broker.receivers
+        self._reads = reads
         self._queue: dict[Announcement, None] = {}
         self._is_due = False  # something in the queue may be ready
         self._is_leaving = False
@@ -145,7 +151,8 @@ class KeyEvents(NodeProtocol):
         self._shared.expiry_search.listen(self._note_expired, heard if letters & _EXPIRY_LETTERS else ())
         if letters != self.letters:
             self.end_turn()
-            self.letters, self.tells_misses = letters, KEY_MISS[0] in letters
+            self.letters = letters
+            self.tells_misses = KEY_MISS[0] in letters
             self._shared.has_key_events = bool(letters)
             if not letters & _EXPIRY_LETTERS:
                 self.expiries = None
@@ -241,7 +248,8 @@ class KeyEvents(NodeProtocol):
             self._move_timer.at(self._move_ms)
 
     def _send(self, announcement: Announcement, events: Iterable[tuple[bytes, Event]]) -> None:
-        bucket, letters = announcement.bucket, self.letters
+        bucket = announcement.bucket
+        letters = self.letters
         label = bucket.label.encode()
         for key, event in events:
             letter, name = event
@@ -263,13 +271,15 @@ class KeyEvents(NodeProtocol):
 
     def is_heard(self, bucket: Bucket, key: bytes, events: Iterable[Event]) -> bool:
         """Whether a subscriber is known who would get one of these events."""
-        label, names = bucket.label.encode(), (name for letter, name in events if letter in self.letters)
+        label = bucket.label.encode()
+        names = (name for letter, name in events if letter in self.letters)
         return any(self._receivers(channel) for name in names for channel, _ in self._messages(label, key, name))
 
     def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
         """The node to which clients in cluster mode send this slot, in each data centre (server/connection/cluster_map.py).
         `absent`: members that count as down."""
-        members, is_up = self._topology.members, self._peers.is_up
+        members = self._topology.members
+        is_up = self._peers.is_up
         owners = [members[owner] for owner in self._topology.serving[slot] if owner in members]
         owners.sort(key=lambda each: (not is_up(each.id), each.id in absent, not each.weight))
         return list({each.dc: each.id for each in reversed(owners)}.values())
@@ -282,7 +292,8 @@ class KeyEvents(NodeProtocol):
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
         """A node that has come back since the expiry had no subscribers then, so it is not the primary for it."""
-        key, away_ms = key_of(expiry.row_key), self.expiries.away_ms if self.expiries else {}
+        key = key_of(expiry.row_key)
+        away_ms = self.expiries.away_ms if self.expiries else {}
         absent = [member for member, at_ms in away_ms.items() if at_ms > expiry.ends_ms]
         age_ms = max(0, self._now.certain_ms - expiry.ends_ms) if is_late else 0
         announcement = Announcement(self, bucket, NULL_SINK)
@@ -292,9 +303,11 @@ class KeyEvents(NodeProtocol):
         self.acknowledge(announcement)
 
     def _note_vanished(self) -> None:
-        vanished, self._shared.vanished = self._shared.vanished, []
+        vanished = self._shared.vanished
+        self._shared.vanished = []
         for row_key, record in vanished:
-            (ends_ms, what, _), owners = expiries_around(record, NEVER), self._topology.serving[slot_of_row(row_key)]
+            (ends_ms, what, _) = expiries_around(record, NEVER)
+            owners = self._topology.serving[slot_of_row(row_key)]
             if ends_ms <= self._now.wall_ms:
                 if self.expiries is not None:
                     self.expiries.note_before_change(Expiry(row_key, ends_ms, what))

@@ -43,7 +43,8 @@ class _AnnouncedOperation(Step, kw_only=True):
     step: Step
 
     def run(self, draft: Draft) -> bytes | None:
-        kind, announcement = KINDS[self.kind], self.announcement
+        kind = KINDS[self.kind]
+        announcement = self.announcement
         announcement.begin()
         if (before := kind.look(record := draft.record, draft.wall_ms)) is None:
             announcement.finds_absent(self.key, record)
@@ -70,9 +71,13 @@ class EventRoutes(NodeProtocol):
         linearizable: LinearizableKeys,
     ) -> None:
         super().__init__(shared)
-        self._events, self._audience, self._forwarding = events, audience, forwarding
+        self._events = events
+        self._audience = audience
+        self._forwarding = forwarding
         self._order = forwarding.order
-        self._writes, self._updates, self._linearizable = writes, updates, linearizable
+        self._writes = writes
+        self._updates = updates
+        self._linearizable = linearizable
         self.routes = Routes()
         self.choose()
 
@@ -80,8 +85,10 @@ class EventRoutes(NodeProtocol):
         self._forwarding.follow_key_events()
         routes = self.routes
         if self._events.letters:
-            routes.write, routes.write_here = self._write, self._write_here
-            routes.run, routes.run_here = self._run, self._run_here
+            routes.write = self._write
+            routes.write_here = self._write_here
+            routes.run = self._run
+            routes.run_here = self._run_here
         else:
             routes.write = routes.write_here = self._writes.write
             routes.run = routes.run_here = self._updates.run
@@ -95,7 +102,9 @@ class EventRoutes(NodeProtocol):
             is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
             if not is_busy(key, bucket):
                 return False
-        topology, slot, last = self._topology, bucket.slot_of(key), self._audience.last_load
+        topology = self._topology
+        slot = bucket.slot_of(key)
+        last = self._audience.last_load
         is_loading = self._loader.has_pending(last) and bucket.row_key(key) in self._loader.rows(last)
         if is_loading or (self._locked.may_delay_sets and self._locked.has_waiting_set(bucket.row_key(key))):
             return False  # B1: it must not overtake a change from before the events
@@ -106,7 +115,8 @@ class EventRoutes(NodeProtocol):
         if not bucket.has_events:
             self._writes.write(key, write, level, sink, index, bucket)
             return
-        slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
+        slot = bucket.slot_of(key)
+        blind = write.context is None and not write.tombstone
         again = partial(resume_write, sink, index, self._write, key, write, level, sink, index, bucket)
         if self._order.held_back and self._order.follows_held(key, bucket, again):
             return
@@ -179,7 +189,8 @@ class EventRoutes(NodeProtocol):
         if not bucket.has_events:
             self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
             return
-        slot, row_key = bucket.slot_of(key), bucket.row_key(key)
+        slot = bucket.slot_of(key)
+        row_key = bucket.row_key(key)
         is_owner = self._peers.me in self._topology.serving[slot]
         record = self._store.find(slot, row_key) if is_owner else b""
         announcement = Announcement(self._events, bucket, sink, is_write=True)
@@ -194,7 +205,8 @@ class EventRoutes(NodeProtocol):
             step = _announced(key, step_of(write), announcement)
             self._linearizable.write_as(key, step, level, announcement, index, bucket)
         elif is_owner:
-            kind, wall_ms = KINDS["del" if write.tombstone else "set"], self._now.wall_ms
+            kind = KINDS["del" if write.tombstone else "set"]
+            wall_ms = self._now.wall_ms
             announcement.begin()
             if (before := kind.look(record, wall_ms)) is None:
                 announcement.finds_absent(key, record)

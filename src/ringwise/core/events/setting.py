@@ -21,7 +21,8 @@ def normalized(text: str) -> str | None:
 
 def published_by(document: Document | None) -> frozenset[str]:
     """The letters in force; none if they select no event or no channel."""
-    letters, channels = letters_in(document.key_events if document else ""), {BY_KEY, BY_EVENT}
+    letters = letters_in(document.key_events if document else "")
+    channels = {BY_KEY, BY_EVENT}
     return letters if letters & channels and letters - channels else frozenset()
 
 

@@ -117,11 +117,13 @@ class Liveness:
     def _drain(self) -> None:
         membership = self._membership
         if membership.changes:
-            changes, membership.changes = membership.changes, []
+            changes = membership.changes
+            membership.changes = []
             for change in changes:
                 self._apply(change)
         if membership.outbox:
-            packets, membership.outbox = membership.outbox, []
+            packets = membership.outbox
+            membership.outbox = []
             for packet in packets:
                 if packet.reliable:
                     self._peers.post_over_any_link(packet.to, Gossip(packet.payload))

@@ -149,7 +149,8 @@ class Membership:
         except BadPacket:
             self.garbage += 1
             return
-        sender, address = self._roster.peers.get(packet.me.node), packet.me.address
+        sender = self._roster.peers.get(packet.me.node)
+        address = packet.me.address
         if sender is None or (address and not self._believes(sender.node, (address.host, address.peer_port))):
             self.strangers += 1
             return
@@ -342,7 +343,9 @@ class Membership:
             return
         if not is_valid(update):
             return
-        before, address, incarnation = peer.state, peer.address, peer.incarnation
+        before = peer.state
+        address = peer.address
+        incarnation = peer.incarnation
         peer.apply(update)
         self.moves += peer.address != address
         if peer.state != State.SUSPECT:

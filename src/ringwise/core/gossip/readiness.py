@@ -46,7 +46,11 @@ class Readiness:
         # Both by peer, and since `up` last changed: an older report would not know of a death that this node has seen.
         self.reports: dict[NodeId, tuple[bool, Standing]] = {}  # whether it is ready, and how well it serves
         self.missed: Counter[NodeId] = Counter()  # probes since its last answer
-        self._me, self._topology, self._conditions, self._config, self._is_up = me, topology, conditions, config, is_up
+        self._me = me
+        self._topology = topology
+        self._conditions = conditions
+        self._config = config
+        self._is_up = is_up
         self._view: object = None  # what `_slots` depends on: a large cluster has thousands of sets of owners
         self._slots = 0  # of which this node reaches a majority of the owners
         self._faults: list[str] = []  # severe conditions
@@ -62,7 +66,8 @@ class Readiness:
             return None
         if self._is_cut_off():
             return "this node is cut off from the other members of its data centre"
-        name_of, local = self._topology.name_of, [peer for peer in self.up if peer not in self._topology.distant]
+        name_of = self._topology.name_of
+        local = [peer for peer in self.up if peer not in self._topology.distant]
         reports = {peer: self.reports[peer] for peer in local if peer in self.reports}
         awaited = [peer for peer in local if peer not in reports and self.missed[peer] <= PROBES_MISSED_MAX]
         if self._faults and awaited:
@@ -115,7 +120,8 @@ class Readiness:
 
     def absence(self) -> str | None:
         """Why there is no cluster to be ready in, or None. No report changes that, only a new topology."""
-        topology, expected = self._topology, self._config.members_expected
+        topology = self._topology
+        expected = self._config.members_expected
         if self._me not in topology.members:
             return "this node is a member of no cluster yet"
         if not topology.formed and len(topology.members) < expected:
@@ -168,7 +174,8 @@ class Readiness:
         return self._topology.members.keys() & set().union(*(each.reaches for _, each in self.reports.values()))
 
     def _slots_with_majority(self, up: set[NodeId]) -> int:
-        topology, total = self._topology, 0
+        topology = self._topology
+        total = 0
         # Only those of the default N: a bucket with fewer copies may lack some, and the others work.
         for number, slots in topology.set_sizes(range(SLOTS)).items():
             replicas = topology.reachable(number, LOCAL, up.__contains__)

@@ -28,7 +28,8 @@ class Connections(Protocol):
 
 class ReadyProbes:
     def __init__(self, peers: Peers, readiness: Readiness, conditions: Conditions) -> None:
-        self._peers, self._readiness = peers, readiness
+        self._peers = peers
+        self._readiness = readiness
         self.connections: Connections | None = None
         self._probed_ms = -inf
         self._rest_ms = 0.0  # after many probes. It holds even if members come and go, as they do in an overload
@@ -43,7 +44,8 @@ class ReadyProbes:
     def _look(self) -> float:
         if self.connections is None:
             return inf
-        now_ms, readiness = self._peers.now.now_ms, self._readiness
+        now_ms = self._peers.now.now_ms
+        readiness = self._readiness
         readiness.update()
         if readiness.absence() or (readiness.stage == SETTLED and readiness.is_whole):
             return inf

@@ -35,7 +35,8 @@ class Fallbacks(NodeProtocol):
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, silent_peers: SilentPeers) -> None:
         super().__init__(shared)
-        self._hints, self._silent_peers = hints, silent_peers
+        self._hints = hints
+        self._silent_peers = silent_peers
         self._epoch = 0
         self._orders: dict[Replicas, list[NodeId]] = {}  # under this epoch
         self._machines: dict[NodeId, Machine] = {}
@@ -47,7 +48,9 @@ class Fallbacks(NodeProtocol):
 
     def _follow_epoch(self) -> None:
         if self._topology.epoch != self._epoch:
-            self._epoch, self._orders, self._domains = self._topology.epoch, {}, {}
+            self._epoch = self._topology.epoch
+            self._orders = {}
+            self._domains = {}
             self._machines = {node: machine_of(member) for node, member in self._topology.members.items()}
 
     def failure_domain(self, replicas: Replicas) -> Callable[[NodeId], Hashable]:
@@ -89,7 +92,8 @@ class Fallbacks(NodeProtocol):
         hints."""
         if len(self._topology.members) <= len(replicas.owners):
             return []
-        domain, is_up = self.failure_domain(replicas), self._peers.is_up
+        domain = self.failure_domain(replicas)
+        is_up = self._peers.is_up
         voters = replicas.serving if reading else list(filter(replicas.has_vote, replicas.writers))
         counted = {domain(node) for node in voters if is_up(node)} - {
             domain(node) for node in voters if not is_up(node)

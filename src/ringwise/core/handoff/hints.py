@@ -168,7 +168,8 @@ class HintedHandoff(NodeProtocol):
 
     def room(self, count: int = 1) -> bool:
         """Whether so many more hints can be kept."""
-        store, taken = self._store, self.waiting + self._extra_room
+        store = self._store
+        taken = self.waiting + self._extra_room
         return taken + count <= self._config.hints_max and not (store.failed or store.overloaded)
 
     def room_for(self, owner: NodeId, row_keys: Sequence[bytes]) -> bool:
@@ -300,7 +301,8 @@ class HintedHandoff(NodeProtocol):
             self._turn.next |= turn_end.UNNEEDED_COPIES
         if not self.ready or self._store.failed or self._shared.keeps_records:
             return
-        unneeded, self.unneeded = self.unneeded, {}
+        unneeded = self.unneeded
+        self.unneeded = {}
         for row_key, targets in unneeded.items():
             slot = slot_of_row(row_key)
             copy = self._store.find(slot, row_key)
@@ -335,7 +337,8 @@ class HintedHandoff(NodeProtocol):
         if self._store.failed:
             return
         key = target + row_key
-        slot, row = slot_of(key), BUCKET.row_key(key)
+        slot = slot_of(key)
+        row = BUCKET.row_key(key)
         self._journal.store(slot, row, base, mark, first=True)
 
     # -- handing over
@@ -343,7 +346,8 @@ class HintedHandoff(NodeProtocol):
     def _go_on(self) -> float:
         """Takes a step of the index after a start, and sends as much as is allowed now."""
         now_ms = self._now.now_ms
-        passed_ms, self._earned_ms = min(now_ms - self._earned_ms, 100.0), now_ms
+        passed_ms = min(now_ms - self._earned_ms, 100.0)
+        self._earned_ms = now_ms
         if self._load_from < SLOTS and not self._listing:
             end = min(self._load_from + self._load_step, SLOTS) << POSITION_BITS
             self._list(self._load_from << POSITION_BITS, end)
@@ -408,7 +412,8 @@ class HintedHandoff(NodeProtocol):
         return self._send(hints, owner, offers, size) if offers else bool(others)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
-        row_keys, states = [row_key for _, row_key, _, _ in offers], [state for _, _, _, state in offers]
+        row_keys = [row_key for _, row_key, _, _ in offers]
+        states = [state for _, _, _, state in offers]
         sequences = [hints.sequences[row_key] for row_key in row_keys]
         id_ = self._peers.next_id()
         missing = set(range(len(row_keys)))
@@ -460,7 +465,8 @@ class HintedHandoff(NodeProtocol):
             handover.hints.in_flight -= handover.size
 
     def _acknowledged(self, handover: Handover, position: int) -> None:
-        hints, row_key = handover.hints, handover.row_keys[position]
+        hints = handover.hints
+        row_key = handover.row_keys[position]
         if hints.sequences.get(row_key) == handover.sequences[position]:
             replicas = self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]]
             if handover.owner == replicas.leaving:
@@ -483,7 +489,8 @@ class HintedHandoff(NodeProtocol):
     def failed(self, handover: Handover) -> None:
         """The keys that were not acknowledged are sent again after a pause."""
         hints = handover.hints
-        positions, handover.missing = sorted(handover.missing), set()
+        positions = sorted(handover.missing)
+        handover.missing = set()
         again = [
             handover.row_keys[position] for position in positions if handover.row_keys[position] in hints.sequences
         ]
@@ -547,7 +554,8 @@ class HintedHandoff(NodeProtocol):
         self._restore(slot, row, key)
 
     def _restore(self, slot: int, row: bytes, key: bytes) -> None:
-        target, row_key = key[:NODE_ID_BYTES], key[NODE_ID_BYTES:]
+        target = key[:NODE_ID_BYTES]
+        row_key = key[NODE_ID_BYTES:]
         if self._store.find(slot, row) == b"" or target in self.unneeded.get(row_key, ()):  # deleted, or soon to be
             return
         if target == LATE:

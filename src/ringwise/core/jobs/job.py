@@ -48,17 +48,21 @@ class Job:
     """Gives a piece of work the means to wait. `Jobs` makes it (registry.py). Each method that waits may raise Cancelled."""
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers, posted: PostedQuestions, timer: Timer) -> None:
-        self.peers, self.topology, self.timer = peers, topology, timer
+        self.peers = peers
+        self.topology = topology
+        self.timer = timer
         self.due_ms = inf  # The present pause ends then.
         self.cancellations = 0
-        self._fibers, self._now = fibers, peers.now
+        self._fibers = fibers
+        self._now = peers.now
         self._posted = posted
         self._pause: Future | None = None
         self._open_questions: dict[Question[Any], None] = {}
 
     def resume(self) -> None:
         """Ends the pause of the work, if it is in one. The work runs within this call."""
-        pause, self._pause = self._pause, None
+        pause = self._pause
+        self._pause = None
         self.due_ms = inf
         if pause is not None:
             pause.set()
@@ -67,7 +71,8 @@ class Job:
 
     def pause(self, until_ms: float = SOON) -> None:
         """Waits for `resume`, or for the next run of the timer, which comes at this time at the latest."""
-        cancellations, self._pause = self.cancellations, Future()
+        cancellations = self.cancellations
+        self._pause = Future()
         self.due_ms = until_ms
         self.timer.at(until_ms)
         self._pause.get()
@@ -162,7 +167,8 @@ class Job:
     ) -> list[PeerQuestion[A]]:
         """Sends several peers the same request, as `ask` does."""
         request_id: int = message.id  # type: ignore[union-attr]  # Each message that gets an `Answer` has one.
-        asker, frame = self._asker(), encode(message)
+        asker = self._asker()
+        frame = encode(message)
         questions = [PeerQuestion(asker, peer, request_id, frame, kind, background, in_parts) for peer in peers]
         for question in questions:
             question.send()

@@ -35,7 +35,8 @@ class Question(Generic[T]):
     """Waits for a reply that a callback brings, such as the reply of this node to its own question."""
 
     def __init__(self, asker: Asker, peer: NodeId) -> None:
-        self._asker, self.peer = asker, peer
+        self._asker = asker
+        self.peer = peer
         self.replies: list[T] = []
         asker.open_questions[self] = None
 
@@ -69,7 +70,8 @@ class PostedQuestion(Question[T]):
 
     def __init__(self, asker: Asker, peer: NodeId, request_id: int, posted: PostedQuestions) -> None:
         super().__init__(asker, peer)
-        self._id, self._posted = request_id, posted
+        self._id = request_id
+        self._posted = posted
         posted[peer, request_id] = self
 
     def close(self) -> None:
@@ -85,8 +87,11 @@ class PeerQuestion(Question[A], Request):
         self, asker: Asker, peer: NodeId, request_id: int, frame: bytes, kind: type[A], background: bool, in_parts: bool
     ) -> None:
         super().__init__(asker, peer)
-        self.id, self.frame, self._kind = request_id, frame, kind
-        self._is_background, self._in_parts = background, in_parts
+        self.id = request_id
+        self.frame = frame
+        self._kind = kind
+        self._is_background = background
+        self._in_parts = in_parts
         self._link: Link | None = None  # It has carried the frame.
 
     @property

@@ -25,7 +25,9 @@ class Jobs:
     """The jobs of one node."""
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers) -> None:
-        self.peers, self.topology, self.fibers = peers, topology, fibers
+        self.peers = peers
+        self.topology = topology
+        self.fibers = fibers
         self.posted: PostedQuestions = {}
         self._under_way: dict[Job, HoldsRecords] = {}
         self._short: dict[Job, None] = {}
@@ -100,10 +102,13 @@ class PlannedJob(Job):
         super().__init__(jobs.peers, jobs.topology, jobs.fibers, jobs.posted, jobs.peers.timers.add(self._go_on))
         self.timer.name = plan.__qualname__
         self.purpose: object = None  # of the last work, unless that was cancelled
-        self._jobs, self._plan, self._holds_records = jobs, plan, holds_records
+        self._jobs = jobs
+        self._plan = plan
+        self._holds_records = holds_records
 
     def _go_on(self) -> float:
-        pause, due_ms = self._pause, self._plan()
+        pause = self._pause
+        due_ms = self._plan()
         if pause is self._pause:
             self.resume()
         return due_ms

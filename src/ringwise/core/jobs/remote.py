@@ -42,8 +42,12 @@ class Remote:
         """An answer may take `patience_ms`. `check` is called after each pause, and raises RemoteFailed if the job gives up."""
         if peer not in job.peers.links:
             raise PeerDown
-        self.job, self.peer, self._link = job, peer, job.peers.links[peer]
-        self._patience_ms, self._check, self._now = patience_ms, check, job.peers.now
+        self.job = job
+        self.peer = peer
+        self._link = job.peers.links[peer]
+        self._patience_ms = patience_ms
+        self._check = check
+        self._now = job.peers.now
         self._question: PeerQuestion[Answer] | None = None
 
     def ask(

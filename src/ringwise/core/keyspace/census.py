@@ -106,7 +106,8 @@ class Census:
 
     def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:
         self.unsettled = sets
-        self._need, self._exact = need, exact
+        self._need = need
+        self._exact = exact
         self._reports: dict[int, dict[NodeId, list[Report]]] = {}  # by set and owner
         self._occupied = defaultdict[int, set[int]](set)  # by bucket: the sets in which some owner has records
 

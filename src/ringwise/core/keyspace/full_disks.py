@@ -85,7 +85,8 @@ class FullDisks(NodeProtocol):
         self._volume = volume
         self.space = self.with_neighbours(own)
         others_can = any(self._reports[peer].can_free and self._peers.is_up(peer) for peer in self._neighbours())
-        before, self.level = self.level, AMPLE if can_free or others_can else self.space.level(self.level)
+        before = self.level
+        self.level = AMPLE if can_free or others_can else self.space.level(self.level)
         report = DiskReport(self.level, volume, own.reserve_bytes, own.stored_bytes, can_free)
         for peer in self._audience(is_news=self.level != before):
             self._peers.post_over_any_link(peer, report)
@@ -113,7 +114,8 @@ class FullDisks(NodeProtocol):
             return others
         if self._now.now_ms < self._repeat_ms:
             return self._neighbours()
-        self._repeat_ms, self._repeats = self._now.now_ms + REPEAT_MS, self._repeats + 1
+        self._repeat_ms = self._now.now_ms + REPEAT_MS
+        self._repeats += 1
         return others if self.level != AMPLE else sorted({*self._neighbours(), others[self._repeats % len(others)]})
 
     def _judge(self) -> None:

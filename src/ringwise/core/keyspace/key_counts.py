@@ -108,7 +108,8 @@ class KeyCounter(NodeProtocol):
         count.ask_once(early=lambda: self._publish(count.estimates()))
         self._publish(count.estimates())
         self._updated_ms = self._now.now_ms
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for done in waiting:
             done()
 
@@ -165,9 +166,12 @@ class _Count(NodeProtocol):
         """`agreeing` is like the R of a level. With None, the owners need not agree."""
         super().__init__(shared)
         topology = self._topology
-        self._reporter, self._job, self._counted_buckets = reporter, job, buckets
+        self._reporter = reporter
+        self._job = job
+        self._counted_buckets = buckets
         self._id, self._began_ms = self._peers.next_id(), self._now.now_ms
-        self._epoch, self._owner_set = topology.epoch, topology.owner_set[:]
+        self._epoch = topology.epoch
+        self._owner_set = topology.owner_set[:]
         self._questions: dict[NodeId, Question[Report]] = {}  # Their reports are not in the census yet.
         self._have_counted: set[NodeId] = set()
         ranges = {each.slots for each in buckets}
@@ -207,7 +211,8 @@ class _Count(NodeProtocol):
 
         With `waits`, each owner lets its pending transactions end before its first count (R21).
         """
-        me, buckets = self._peers.me, self._counted_buckets
+        me = self._peers.me
+        buckets = self._counted_buckets
         owners = {owner for replicas in self.census.unsettled.values() for owner in replicas.serving}
         owners -= self._questions.keys()
         waiting = owners - self._have_counted if waits else set()
@@ -221,7 +226,9 @@ class _Count(NodeProtocol):
 
     def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
         """Adds the reports that come until this time to the census. The last round waits for this node in any case."""
-        me, census, questions = self._peers.me, self.census, self._questions
+        me = self._peers.me
+        census = self.census
+        questions = self._questions
         while census.unsettled and questions:
             end_ms = inf if is_last and me in questions else until_ms
             question = self._job.next_ended(questions, end_ms)
@@ -246,7 +253,8 @@ class _Count(NodeProtocol):
 
     def estimates(self) -> dict[int, Counts]:
         """Returns the counts of each bucket of which some slots were counted, by its number, and scaled to all its slots."""
-        counted, found = self.counted_slots(), {}
+        counted = self.counted_slots()
+        found = {}
         for bucket in self._counted_buckets:
             if sampled := counted[slots := bucket.slots]:
                 counts = self.census.total(bucket.number)
@@ -282,7 +290,8 @@ class _Reporter(NodeProtocol):
 
     def _await_transactions(self, job: Job, buckets: list[Bucket]) -> bool:
         """Returns whether those that are pending now have ended in time. Later ones had shown nothing when the count began."""
-        rows, deadline_ms = self._shared.pending_rows, self._now.now_ms + AGREE_MS
+        rows = self._shared.pending_rows
+        deadline_ms = self._now.now_ms + AGREE_MS
         if rows.is_loading:
             return False
         prefixes = tuple(bucket.prefix for bucket in buckets)
@@ -296,7 +305,8 @@ class _Reporter(NodeProtocol):
         return True
 
     def _count(self, job: Job, buckets: list[Bucket]) -> Report:
-        store, topology = self._store, self._topology
+        store = self._store
+        topology = self._topology
         for _ in range(SETTLE_STEPS_MAX):
             if store.settle(SETTLED_AT_ONCE) and store.fold(SETTLED_AT_ONCE):
                 break
@@ -304,7 +314,8 @@ class _Reporter(NodeProtocol):
         sets = {number for number, replicas in enumerate(topology.sets) if self._peers.me in replicas.serving}
         if 0 in store.tree.ready:
             sets.difference_update(compress(topology.owner_set[: topology.slots], map(not_, store.tree.ready)))
-        samples, summed = {}, 0
+        samples = {}
+        summed = 0
         for bucket in (each for each in buckets if store.counts_by_slot(each.prefix)[0]):
             if summed >= SUMMED_AT_ONCE:
                 summed = 0

@@ -34,7 +34,8 @@ class KeyLister(NodeProtocol):
 
     def _name_keys(self, link: Link, message: messages.Scan) -> None:
         topology = self._topology
-        first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
+        first = message.start >> POSITION_BITS
+        last = (message.end - 1) >> POSITION_BITS
         reply = partial(self._reply, link, message.id)
         refused = 0
         if message.epoch > topology.epoch:
@@ -54,9 +55,14 @@ class KeyLister(NodeProtocol):
 
     def list_keys(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
         """Lists this node's keys, in a reply without an id. False if too many walks wait."""
-        prefix, start, end, count = question.bucket, question.start, question.end, min(question.limit, self.count_max)
+        prefix = question.bucket
+        start = question.start
+        end = question.end
+        count = min(question.limit, self.count_max)
         matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
-        damaged, wanted, roots = ScanReply(0, 0, [], messages.DAMAGED), bytearray(), dict[int, int]()
+        damaged = ScanReply(0, 0, [], messages.DAMAGED)
+        wanted = bytearray()
+        roots = dict[int, int]()
         if self._pending_groups:  # They are noted before the walk, which may miss what is stored meanwhile.
             then = partial(self._add_pending, question, self._shared.pending_rows.snapshot(), then)
 
@@ -67,7 +73,8 @@ class KeyLister(NodeProtocol):
         def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
             if rows and matches is not None:
                 rows = [row for row in rows if matches(row[0][KEY_AT:])]
-            keys, verdicts = [row_key[KEY_AT:] for row_key, _ in rows or ()], [verdict for _, verdict in rows or ()]
+            keys = [row_key[KEY_AT:] for row_key, _ in rows or ()]
+            verdicts = [verdict for _, verdict in rows or ()]
             then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
 
         if not question.judge:
@@ -97,11 +104,13 @@ class KeyLister(NodeProtocol):
         self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
     ) -> ScanReply:
         """R21: a key without a verdict is read, and that waits for its transaction. Many such keys end the page earlier."""
-        end, count = listed.end, max(1, min(question.limit, self.count_max))
+        end = listed.end
+        count = max(1, min(question.limit, self.count_max))
         pending = keys_in(groups, question.bucket, question.start, end)
         if len(pending) > count:
             end = nsmallest(count, paced(pending.values()))[-1] + 1
         added = [key for key, position in paced(pending.items()) if position < end]
         stays = [key not in pending for key in listed.keys]
-        keys, verdicts = [*compress(listed.keys, stays), *added], [*compress(listed.verdicts, stays)]
+        keys = [*compress(listed.keys, stays), *added]
+        verdicts = [*compress(listed.verdicts, stays)]
         return structs.replace(listed, end=end, keys=keys, verdicts=verdicts, pending=len(added))

@@ -45,7 +45,8 @@ class Listings:
         self.changing: set[bytes] = set()  # An owner has named these keys as pending (R21).
 
     def add(self, owner: NodeId, listed: ScanReply) -> None:
-        slot_of, earlier = self._slot_of, self.positions
+        slot_of = self._slot_of
+        earlier = self.positions
         earlier.update({key: position_of(slot_of(key), key) for key in self.dead.add(listed) if key not in earlier})
         self.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
         self.changing.update(listed.keys[len(listed.keys) - listed.pending :])
@@ -83,7 +84,11 @@ class NameRound(NodeProtocol):
     ) -> None:
         """`rotation` chooses among owners that are equally near."""
         super().__init__(shared)
-        self._job, self._lister, self._message, self._needs, self._rotation = job, lister, message, needs, rotation
+        self._job = job
+        self._lister = lister
+        self._message = message
+        self._needs = needs
+        self._rotation = rotation
         self._asked: set[NodeId] = set()  # peers
         self._questions: dict[NodeId, Question[ScanReply]] = {}  # Their replies are not in the listings yet.
         self._listings = Listings(bucket, message.end)

@@ -79,7 +79,9 @@ class NamedSlots:
 
     def __init__(self, peers: Peers, topology: Topology, compute: Callable[..., None]) -> None:
         """`compute` runs a function in a worker, and calls back with its error."""
-        self._peers, self._topology, self._compute = peers, topology, compute
+        self._peers = peers
+        self._topology = topology
+        self._compute = compute
         self._named = 0
         self._lapsed: Lapsed = []  # No slot is in two entries, or also in `_named`.
         self._untold: dict[NodeId, int] = {}
@@ -93,7 +95,8 @@ class NamedSlots:
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
         """Takes over the file, if there is one. `save` replaces it, or raises OSError. `warn` logs a `reason`."""
-        self._save, self._warn = save, warn
+        self._save = save
+        self._warn = warn
         if saved is None:
             return
         self._saved = saved
@@ -188,7 +191,8 @@ class NamedSlots:
 
     def _tell(self) -> None:
         """Sends what is untold. The rest waits for a link, or for the format."""
-        peers, topology = self._peers, self._topology
+        peers = self._peers
+        topology = self._topology
         for member in list(self._untold):
             link = peers.links.get(member)
             if member not in topology.members:
@@ -209,7 +213,8 @@ class NamedSlots:
     def _finish_save(self, data: bytes, error: BaseException | None) -> None:
         self._timer.wake()
         if error is None:
-            self._saved, self._next_save_ms = data, 0.0
+            self._saved = data
+            self._next_save_ms = 0.0
         elif isinstance(error, OSError):
             self._warn(reason=error)
             self._next_save_ms = self._peers.now.now_ms + SAVE_AGAIN_MS

@@ -51,7 +51,8 @@ class Quotas(NodeProtocol):
             self._set(bucket, False)
 
     def _count_next(self) -> float:
-        topology, now_ms = self._topology, self._now.now_ms
+        topology = self._topology
+        now_ms = self._now.now_ms
         if not (
             self._limits and topology.formed and is_first(tuple(topology.members), self._peers.me, self._peers.is_up)
         ):
@@ -91,9 +92,11 @@ class Quotas(NodeProtocol):
             self._apply()
 
     def _apply(self) -> None:
-        before, self.full = self.full, self._over_quota | self._lacking_disk
+        before = self.full
+        self.full = self._over_quota | self._lacking_disk
         for bucket in before | self.full:
-            bucket.is_full, bucket.lacks_disk = bucket in self.full, bucket in self._lacking_disk
+            bucket.is_full = bucket in self.full
+            bucket.lacks_disk = bucket in self._lacking_disk
         self._buckets.tell_watchers()
 
     def _set(self, bucket: Bucket, is_over: bool) -> None:

@@ -128,7 +128,10 @@ class _NameFinder(NodeProtocol):
 
     def __init__(self, shared: SharedState, job: Job, query: _Query, lister: KeyLister, rotation: int) -> None:
         super().__init__(shared)
-        self._job, self._query, self._lister, self._rotation = job, query, lister, rotation
+        self._job = job
+        self._query = query
+        self._lister = lister
+        self._rotation = rotation
         self._deadline_ms = self._now.now_ms + self._timeout_ms
         self._unskipped: list[int] = []  # Owners have to name the dead keys of these slots.
 
@@ -150,7 +153,9 @@ class _NameFinder(NodeProtocol):
 
     def _plan(self) -> tuple[int, list[Need]]:
         """Returns the position at which the page ends at the latest, and which owners have to answer for its slots."""
-        topology, bucket, level = self._topology, self._query.bucket, self._query.level
+        topology = self._topology
+        bucket = self._query.bucket
+        level = self._query.level
         topology.check_member(self._peers.me)
         bucket.check()
         first, last = self._query.start >> POSITION_BITS, bucket.slots.stop
@@ -169,7 +174,8 @@ class _NameFinder(NodeProtocol):
     def _ask(self, end: int, needs: list[Need], delay_ms: float = 0.0, *, must_hedge: bool = False) -> Listings | None:
         """Runs one round, and returns or raises as `NameRound.run` does. Its answers may take `delay_ms` longer than usual."""
         bucket, start, count, _, pattern, is_judged = self._query
-        request_id, epoch = self._peers.next_id(), self._topology.epoch
+        request_id = self._peers.next_id()
+        epoch = self._topology.epoch
         message = Scan(request_id, epoch, bucket.prefix, start, end, count, is_judged, pattern, self._unskipped)
         one_round = NameRound(self._shared, self._job, self._lister, bucket, message, needs, self._rotation)
         # A round that begins late still gets the usual time of an answer.
@@ -208,7 +214,10 @@ class _PageReader(NodeProtocol):
         self, shared: SharedState, job: Job, query: _Query, reads: ReadCoordinator, listings: Listings
     ) -> None:
         super().__init__(shared)
-        self._job, self._query, self._reads, self._listings = job, query, reads, listings
+        self._job = job
+        self._query = query
+        self._reads = reads
+        self._listings = listings
         names = sorted([(position, key) for key, position in listings.positions.items() if position < listings.end])
         if query.pattern != EVERY_KEY:  # Owners name all keys of pending transactions, whatever the pattern.
             matches = matcher(query.pattern)
@@ -221,7 +230,8 @@ class _PageReader(NodeProtocol):
 
     def read(self, reads_max: int) -> Page:
         """Returns the page, for which it reads at most `reads_max` keys at once. Raises the Failure of a read."""
-        count, size = FIRST_READS, 0
+        count = FIRST_READS
+        size = 0
         while self._unread:
             batch, keys = self._next_batch(count)
             if not keys:
@@ -242,7 +252,8 @@ class _PageReader(NodeProtocol):
 
     def _next_batch(self, count: int) -> tuple[Names, list[bytes]]:
         """Takes the next names, of which at most `count` need a read. Returns the names, and the keys to read."""
-        names, alive = self._unread, self._alive
+        names = self._unread
+        alive = self._alive
         unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in alive), count))
         taken = unjudged[-1] + 1 if len(unjudged) == count else len(names)
         self._unread = names[taken:]
@@ -250,13 +261,17 @@ class _PageReader(NodeProtocol):
 
     def _begin_reads(self, keys: list[bytes], done: Callable[[_Reads], None]) -> None:
         reads = _Reads(len(keys), done, partial(self._read_copies, keys), self._now.wall_ms)
-        level, bucket = self._query.level, self._query.bucket
+        level = self._query.level
+        bucket = self._query.bucket
         for index, key in enumerate(keys):
             self._reads.get(key, level, reads, index, bucket)
 
     def _read_copies(self, keys: list[bytes], reads: _Reads, index: int, error: Failure) -> None:
         """Reads the copies of a key whose ordinary read has failed, unless they may lack the change of a transaction (R21)."""
-        key, level, bucket, topology = keys[index], self._query.level, self._query.bucket, self._topology
+        key = keys[index]
+        level = self._query.level
+        bucket = self._query.bucket
+        topology = self._topology
         replicas = topology.in_scope(topology.owner_set[bucket.slot_of(key)], level.read_scope)
         if key in self._listings.changing and waits_for_transactions(level, replicas):
             reads.failed(index, error)
@@ -267,7 +282,8 @@ class _PageReader(NodeProtocol):
         """Adds the keys of a batch that exist. Raises a Failure if the reads do not tell."""
         if reads.failures:
             raise reads.failures.popitem()[1]
-        wall_ms, records = self._now.wall_ms, iter(reads.records)
+        wall_ms = self._now.wall_ms
+        records = iter(reads.records)
         for _, key in batch:
             if key in self._alive:
                 self._found.append((key, b""))

@@ -25,7 +25,8 @@ class Exclusions:
     """The commands of this node that wait for an exclusion, or hold one."""
 
     def __init__(self, me: NodeId, leases: Leases) -> None:
-        self.me, self.leases = me, leases
+        self.me = me
+        self.leases = leases
         self.queues: dict[bytes, _Queue] = {}
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
@@ -63,7 +64,8 @@ class _State(Enum):
 
 class _Queue:
     def __init__(self, exclusions: Exclusions, lease: Lease, first: tuple[Level, Start]) -> None:
-        self._queues, self._leases = exclusions.queues, exclusions.leases
+        self._queues = exclusions.queues
+        self._leases = exclusions.leases
         self.lease = lease
         self.waiting = deque([first])  # one for each connection at most (B2)
         self._state = _State.RELEASED

@@ -246,7 +246,8 @@ class Reservations(NodeProtocol):
     def lock(self, asker: Asker, groups: Iterable[messages.BulkGroup]) -> None:
         """Reserves the free ones among these groups for the part of a transaction."""
         # hot path
-        holders, now_ms = self._holders, self._now.now_ms
+        holders = self._holders
+        now_ms = self._now.now_ms
         holders.update({each.name: (asker, each.slot, now_ms) for each in groups if each.name not in holders})
         if not self._timer.is_set:
             self._timer.after(self._timeout_ms)
@@ -276,7 +277,8 @@ class Reservations(NodeProtocol):
         # hot path
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
-        peer, upto = link.peer, message.id - 1
+        peer = link.peer
+        upto = message.id - 1
         for row_key, ballot in message.withdrawn.items():
             self.votes.withdraw(row_key, ballot)
         for row_key, written in message.released.items():
@@ -313,7 +315,9 @@ class Reservations(NodeProtocol):
         # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
         for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
-            slot, row_key, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
+            slot = self._holders[name][1]
+            row_key = asker.compared[name]
+            is_synced = name in asker.synced
             record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, row_key)
             if record is None or (needs_conversion if is_synced else is_linearizable)(record) or name in self._doubted:
                 continue
@@ -347,7 +351,8 @@ class Reservations(NodeProtocol):
         self._turn.asked |= turn_end.GRANTS
 
     def _tell_all(self) -> None:
-        untold, self._untold = self._untold, {}
+        untold = self._untold
+        self._untold = {}
         for asker, slots in untold.items():
             checksums = {}
             for row_key, slot in slots.items():

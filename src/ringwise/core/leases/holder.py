@@ -152,7 +152,8 @@ class Lease:
 
     def take_ballot(self) -> bytes:
         """Returns the ballot that has come with the grant, or b"". The release then no longer withdraws it."""
-        prepare, self.prepare = self.prepare, None
+        prepare = self.prepare
+        self.prepare = None
         return b"" if prepare is None else prepare.ballot
 
     def change_level(self, level: Level) -> None:
@@ -182,7 +183,8 @@ class Lease:
         self._end_wait()
 
     def _end_wait(self) -> None:
-        then, self._when_confirmed = self._when_confirmed, None
+        then = self._when_confirmed
+        self._when_confirmed = None
         if then is not None:
             then()
 
@@ -197,7 +199,9 @@ class _Request(Request):
     __slots__ = ("id", "peer", "prepares", "released", "settled", "slots", "started_ms", "withdrawn")
 
     def __init__(self, peer: NodeId) -> None:
-        self.peer, self.id, self.started_ms = peer, 0, 0.0
+        self.peer = peer
+        self.id = 0
+        self.started_ms = 0.0
         self.slots: dict[bytes, int] = {}
         self.released: dict[bytes, bytes] = {}
         self.prepares: dict[bytes, Prepare] = {}
@@ -241,7 +245,8 @@ class Leases(NodeProtocol):
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
         self._choices: dict[int, _Choice] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
-        self._checked_ms, self._checked_epoch = -1.0, 0
+        self._checked_ms = -1.0
+        self._checked_epoch = 0
         self._unanswered: dict[int, _Request] = {}  # by id
         self._deadlines = self._timers.watch(self._unanswered, self._config.hedge_ms, self._check_owner)
         self._timer = self._timers.add(self._renew_old)
@@ -255,7 +260,8 @@ class Leases(NodeProtocol):
         With `only_chooses`, it chooses the owners, and asks none of them.
         """
         # hot path
-        topology, now_ms = self._topology, self._now.now_ms
+        topology = self._topology
+        now_ms = self._now.now_ms
         if self._checked_ms != now_ms or self._checked_epoch != topology.epoch:
             self._forget_old_choices()
         number = topology.owner_set[lease.slot]
@@ -300,19 +306,23 @@ class Leases(NodeProtocol):
         return tuple(sorted(chosen[1:]))
 
     def note_slow(self, owner: NodeId) -> None:
-        self._slow_ms[owner], self._choices = self._now.now_ms, {}
+        self._slow_ms[owner] = self._now.now_ms
+        self._choices = {}
 
     def _best_first(self, replicas: Replicas) -> list[NodeId]:
         others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
         return sorted(others, key=lambda each: (self._topology.slow.get(each, 0), self._slow_ms.get(each, 0.0)))
 
     def _forget_old_choices(self) -> None:
-        topology, now_ms = self._topology, self._now.now_ms
-        self._checked_ms, self._checked_epoch = now_ms, topology.epoch
+        topology = self._topology
+        now_ms = self._now.now_ms
+        self._checked_ms = now_ms
+        self._checked_epoch = topology.epoch
         doubtful = self._peers.doubtful(topology.members)
         known = topology.epoch, doubtful, topology.slow, topology.distant and now_ms // CHOICE_MS
         if known != self._chosen_by:
-            self._chosen_by, self._choices = known, {}
+            self._chosen_by = known
+            self._choices = {}
 
     def _choose(self, number: int, level: Level, is_lease: bool = True) -> _Choice:
         """Chooses the owners of a set for a level. It remembers the choice, unless a majority is missing."""
@@ -334,7 +344,8 @@ class Leases(NodeProtocol):
     def go_on(self, lease: Lease) -> None:
         """Asks the next owner."""
         # hot path
-        row_key, owners = lease.row_key, lease.owners
+        row_key = lease.row_key
+        owners = lease.owners
         for owner in owners[lease.asked :]:
             lease.asked += 1
             if owner != self._me:
@@ -369,7 +380,8 @@ class Leases(NodeProtocol):
     def release(self, lease: Lease, written: bytes = b"") -> None:
         """Releases a lease. `written` is the checksum of the record that W owners have, if this node has written one."""
         # hot path
-        asked, lease.asked = lease.asked, 0
+        asked = lease.asked
+        lease.asked = 0
         row_key = lease.row_key
         lease.is_held = False
         if row_key in self.before_release:
@@ -382,7 +394,8 @@ class Leases(NodeProtocol):
             if request is None or len(request.released) >= KEYS_MAX:
                 request = self._new_request(owner)
             if lease.prepare is not None:
-                prepare, lease.prepare = lease.prepare, None
+                prepare = lease.prepare
+                lease.prepare = None
                 request.prepares.pop(row_key, None)
                 if prepare.ballot:
                     request.withdrawn[row_key] = prepare.ballot
@@ -411,13 +424,15 @@ class Leases(NodeProtocol):
 
     def seal(self) -> None:
         """Sends the requests of this turn."""
-        requests, self.open = self.open, {}
+        requests = self.open
+        self.open = {}
         for request in requests.values():
             self._send(request)
 
     def _send(self, request: _Request) -> None:
         """Sends a request. A frame that cannot be sent is like one that is lost: the owner is given up as silent."""
-        peers, link = self._peers, self._peers.links.get(request.peer)
+        peers = self._peers
+        link = self._peers.links.get(request.peer)
         if request.settled and link is not None and (request.released or (peers.is_up(link.peer) and link.ready())):
             peers.post(link, encode(Settled(0, request.settled)))
         if not (request.slots or request.released or request.withdrawn):
@@ -433,10 +448,14 @@ class Leases(NodeProtocol):
             peers.post(link, frame)
 
     def _with_ballots(self, message: Reserve, request: _Request) -> Reserve:
-        ballot, compared, synced = self._local.votes.new_ballot() if request.prepares else b"", {}, []
+        ballot = self._local.votes.new_ballot() if request.prepares else b""
+        compared = {}
+        synced = []
         receipts = {}
         for name, prepare in request.prepares.items():
-            prepare.peer, prepare.ballot, prepare.asked_ms = request.peer, ballot, request.started_ms
+            prepare.peer = request.peer
+            prepare.ballot = ballot
+            prepare.asked_ms = request.started_ms
             compared[name] = prepare.row_key
             if prepare.is_synced:
                 synced.append(name)
@@ -486,12 +505,15 @@ class Leases(NodeProtocol):
         self._begin_again([lease for lease in self._wanted.values() if peer in lease.owners])
 
     def apply_topology(self, change: TopologyChange) -> None:
-        changed, leases = self._topology.changed, self._wanted.values()
+        changed = self._topology.changed
+        leases = self._wanted.values()
         self._begin_again([each for each in leases if change.ended or changed[each.slot] > each.epoch])
 
     def _check_owner(self, request: _Request) -> float:
         """Gives up an owner that is silent, after twice the time with each try."""
-        now_ms, hedge_ms, silent_ms = self._now.now_ms, self._hedge_ms([request.peer]), self._silent_ms(request)
+        now_ms = self._now.now_ms
+        hedge_ms = self._hedge_ms([request.peer])
+        silent_ms = self._silent_ms(request)
         leases = [each for each in map(self._wanted.get, request.slots) if each and each.request is request]
         if not leases or request.id <= self._answered.get(request.peer, 0):
             del self._unanswered[request.id]
@@ -508,7 +530,10 @@ class Leases(NodeProtocol):
 
         A slow node waits longer (B3), unless another node has granted the lease.
         """
-        now_ms, half_ms, late, queued = self._now.now_ms, self._config.request_timeout_ms / 2, [], []
+        now_ms = self._now.now_ms
+        half_ms = self._config.request_timeout_ms / 2
+        late = []
+        queued = []
         due_ms = now_ms + half_ms
         for lease in self._wanted.values():
             if now_ms < lease.began_ms + half_ms:

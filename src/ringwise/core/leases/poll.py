@@ -26,7 +26,8 @@ class Polls(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.peers, self.topology = self._peers, self._topology
+        self.peers = self._peers
+        self.topology = self._topology
         self.open: dict[Poll, Poll] = {}
         self.deadlines = self._timers.watch(self.open, self._config.hedge_ms, self._check)
         self._unsent: defaultdict[tuple[NodeId, bool], list[Poll]] = defaultdict(
@@ -44,7 +45,8 @@ class Polls(NodeProtocol):
         return True
 
     def _send(self) -> None:
-        unsent, self._unsent = self._unsent, defaultdict(list)
+        unsent = self._unsent
+        self._unsent = defaultdict(list)
         for (owner, _), polls in unsent.items():
             for at in range(0, len(polls), SHARED_MAX):
                 request = polls[0] if len(polls) == 1 else _SharedFrame(self._peers, polls[at : at + SHARED_MAX])
@@ -52,7 +54,8 @@ class Polls(NodeProtocol):
                     request.lost(owner)
 
     def _check(self, poll: Poll) -> float:
-        now_ms, more_ms = self._now.now_ms, self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
+        now_ms = self._now.now_ms
+        more_ms = self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
         slow_ms = poll.started_ms + self._hedge_ms(poll.awaited) + more_ms / 4
         late_ms = poll.started_ms + self._timeout_ms + more_ms
         poll.check(now_ms >= slow_ms, now_ms >= late_ms)
@@ -61,7 +64,10 @@ class Polls(NodeProtocol):
 
 class _SharedFrame(Request):
     def __init__(self, peers: Peers, polls: list[Poll]) -> None:
-        self._peers, self._polls, self.id, self.started_ms = peers, polls, peers.next_id(), peers.now.now_ms
+        self._peers = peers
+        self._polls = polls
+        self.id = peers.next_id()
+        self.started_ms = peers.now.now_ms
         self.frame = encode(StepQuestions(self.id, [each.shared for each in polls if each.shared]))
 
     @property
@@ -86,7 +92,9 @@ class Poll(Request):
     shared: PrepareStep | AcceptStep | None = None  # its question, if that may share a frame
 
     def __init__(self, polls: Polls, slot: int, level: Level) -> None:
-        self._polls, self._peers, topology = polls, polls.peers, polls.topology
+        self._polls = polls
+        self._peers = polls.peers
+        topology = polls.topology
         self.replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
         self.id, self.started_ms = self._peers.next_id(), self._peers.now.now_ms
         self.answers: dict[NodeId, bool | None] = {}  # None: there will be none

@@ -94,7 +94,8 @@ class Eviction(NodeProtocol):
     def _evict_stale(self) -> float:
         for _ in range(min(len(self._stale), STALE_SLOTS_MAX)):
             stale = self._stale.popleft()
-            end, listed = stale.slot + 1 << POSITION_BITS, partial(self._evict_page, stale)
+            end = stale.slot + 1 << POSITION_BITS
+            listed = partial(self._evict_page, stale)
             if not self._store.cached(stale.position, end, EVICTIONS_MAX // STALE_SLOTS_MAX, b"", listed):
                 self._stale.append(stale)
                 self._timer.wake()
@@ -134,7 +135,8 @@ class Eviction(NodeProtocol):
         keys = store.memory_keys
         allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)
         while allowed and (victim := store.victim()):
-            allowed, keys = allowed - 1, keys - 1
+            allowed -= 1
+            keys -= 1
             if self._topology.stores(self._peers.me, victim[0]):
                 self.evict(*victim)
                 self.evicted += 1

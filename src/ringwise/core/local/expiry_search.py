@@ -16,7 +16,9 @@ SETTLE_MS = 100  # at most, until it takes up the writes that have come meanwhil
 
 class ExpirySearch:
     def __init__(self, store: Store, topology: Topology, timers: Timers) -> None:
-        self._store, self._topology, self._now = store, topology, timers.now
+        self._store = store
+        self._topology = topology
+        self._now = timers.now
         self._listeners: dict[ExpiredCallback, Collection[int]] = {}
         self._timer = timers.add(self._go_on)
 

@@ -24,7 +24,8 @@ class Journal:
     """What this turn has stored."""
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
-        self._store, self.turn = store, turn
+        self._store = store
+        self.turn = turn
         turn.on(turn_end.LOG, self.commit)
         self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
         self._votes: list[Row] = []  # the last of these with votes
@@ -58,7 +59,8 @@ class Journal:
         logged = record if chunk or type(record) is bytes else self._as_logged(slot, row_key, base or b"", record)
         self.stage(slot, row_key, base, record)
         self.turn.asked |= turn_end.LOG
-        entries, row = self.entries, (slot, row_key, base or b"", logged)
+        entries = self.entries
+        row = (slot, row_key, base or b"", logged)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
         if first:
             self.first.append(row)
@@ -71,7 +73,8 @@ class Journal:
         """The same for a row of step_rows.py, which is plain, and for which no command waits."""
         # hot path
         self._store.put(slot, row_key, base, row)
-        votes, entries = self._votes, self.entries
+        votes = self._votes
+        entries = self.entries
         if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
             votes = self._votes = []
             entries.append(votes)

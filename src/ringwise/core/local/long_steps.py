@@ -34,7 +34,10 @@ class LongSteps:
     """Those of this node, and what it has heard of others."""
 
     def __init__(self, slices: Slices, peers: Peers, topology: Topology, config: NodeConfig) -> None:
-        self._slices, self._peers, self._topology, self._now = slices, peers, topology, peers.now
+        self._slices = slices
+        self._peers = peers
+        self._topology = topology
+        self._now = peers.now
         self._timeout_ms = config.request_timeout_ms
         self._running: Counter[int] = Counter()  # by slot
         self._told_ms = -float(self._timeout_ms)
@@ -48,7 +51,8 @@ class LongSteps:
         """`Slices.run` for a step. If that turns out to be long, its slot is busy while it waits."""
         # hot path
         fiber = current()
-        watchers, fiber.watchers = fiber.watchers, (partial(self._while_waiting, slot),)
+        watchers = fiber.watchers
+        fiber.watchers = (partial(self._while_waiting, slot),)
         try:
             return self._slices.run(work, *arguments)
         finally:
@@ -93,7 +97,9 @@ class LongSteps:
         self.announced.notify()
 
     def _announce(self) -> float:
-        now_ms, keep_ms, tell_ms = self._now.now_ms, KEEP_TIMEOUTS * self._timeout_ms, TELL_TIMEOUTS * self._timeout_ms
+        now_ms = self._now.now_ms
+        keep_ms = KEEP_TIMEOUTS * self._timeout_ms
+        tell_ms = TELL_TIMEOUTS * self._timeout_ms
         if now_ms >= self._forget_ms:
             self._forget_ms = now_ms + keep_ms
             self._busy_ms = {slot: at_ms for slot, at_ms in self._busy_ms.items() if at_ms > now_ms - keep_ms}

@@ -30,7 +30,9 @@ class PendingRows:
     """Hot paths first test whether `groups` is empty."""
 
     def __init__(self, store: Store, timers: Timers, timeout_ms: float) -> None:
-        self._store, self._timers, self._timeout_ms = store, timers, timeout_ms
+        self._store = store
+        self._timers = timers
+        self._timeout_ms = timeout_ms
         self.groups: dict[bytes, bytes] = {}  # Each has its pending changes.
         self._unstored: dict[bytes, deque[bytes]] = {}  # These changes were settled before this node had stored them.
         self._early: list[Callable[[], None]] = []
@@ -41,7 +43,8 @@ class PendingRows:
 
     def end_loading(self) -> None:
         self.groups.pop(_LOADING, None)
-        early, self._early = self._early, []
+        early = self._early
+        self._early = []
         for then in early:
             then()
 
@@ -80,7 +83,8 @@ class PendingRows:
     def _lacks(self, changes: bytes, only: bytes = b"") -> bool:
         if len(changes) > DECODED_BYTES_MAX:
             return True
-        chunk, find = decode_chunk(changes), self._store.find
+        chunk = decode_chunk(changes)
+        find = self._store.find
         for slot, row_key, base, record in zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True):
             if (
                 record

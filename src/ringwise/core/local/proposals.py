@@ -23,7 +23,8 @@ def has_found(proposals: Proposals, row_key: bytes, record: bytes, greater_stamp
     if row_key not in proposals:
         return False
     read = proposals[row_key][0]
-    written, found = versions.newest(head_of(record)), versions.newest(head_of(read))
+    written = versions.newest(head_of(record))
+    found = versions.newest(head_of(read))
     if written is None or found is None:
         return False
     return found.dot == written.dot or (found.stamp < greater_stamp and versions.seen_dots(read).has(*written.dot))

@@ -72,7 +72,8 @@ class RecordLoader:
         self._conditions = conditions
         self._rng = rng
         self._journal = journal
-        self._pages, self._long_reads = PageLoads(store.read_pages, READS_AT_ONCE), PageLoads(store.compute, 1)
+        self._pages = PageLoads(store.read_pages, READS_AT_ONCE)
+        self._long_reads = PageLoads(store.compute, 1)
         self._lost: dict[bytes, LostRecord] = {}
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
         self.damaged = 0  # records and lost ranges, in this run
@@ -225,7 +226,8 @@ class RecordLoader:
 
     def refuse_waiting(self, row_key: bytes) -> None:
         """The lost record is on its way, but too late for the operations that wait for it."""
-        waiting, self._lost[row_key].waiting = self._lost[row_key].waiting, []
+        waiting = self._lost[row_key].waiting
+        self._lost[row_key].waiting = []
         for _, refuse in waiting:
             refuse(RecordDamaged("this node is copying it from the other owners"))
 

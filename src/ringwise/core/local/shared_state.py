@@ -69,7 +69,8 @@ class SharedState:
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.pending_rows = PendingRows(self.store, self.peers.timers, self.config.request_timeout_ms)
         self.locked = LockedGroups(self.long_steps)
-        self.fibers, self.slices.in_worker = Fibers(), self.loader.read_pages
+        self.fibers = Fibers()
+        self.slices.in_worker = self.loader.read_pages
         self.jobs = Jobs(self.peers, self.topology, self.fibers)
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.has_key_events = False  # in any bucket (R13)
@@ -101,7 +102,8 @@ class NodeProtocol:
         self._dots = shared.dots
         self._clock = shared.clock
         self._now = shared.now
-        self._timers, self._turn = shared.peers.timers, shared.peers.turn
+        self._timers = shared.peers.timers
+        self._turn = shared.peers.turn
         self._config = shared.config
         self._rng = shared.rng
         self._conditions = shared.conditions
@@ -119,7 +121,8 @@ class NodeProtocol:
 
     def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
         """R10: those in this node's data centre first, in their order. Then the others, by their measured round trips."""
-        distant, round_trips_ms = self._topology.distant, self._peers.round_trips_ms
+        distant = self._topology.distant
+        round_trips_ms = self._peers.round_trips_ms
         return sorted(nodes, key=lambda node: round_trips_ms.get(node, inf) if node in distant else -1.0)
 
     @property

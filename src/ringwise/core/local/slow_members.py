@@ -69,7 +69,8 @@ class SlowMembers(NodeProtocol):
 
     def _probe_suspects(self) -> None:
         """Runs a round of probes if any member has lately been slow to answer."""
-        now_ms, peers = self._now.now_ms, self._peers
+        now_ms = self._now.now_ms
+        peers = self._peers
         for peer in (*peers.suspects, *peers.quiet, *self._topology.slow, *self._delayed_rounds):
             self._suspects[peer] = now_ms + KNOWN_FOR_MS
         peers.suspects.clear()
@@ -103,7 +104,8 @@ class SlowMembers(NodeProtocol):
         """
         names = []
         can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX
-        before, self._delayed_rounds = self._delayed_rounds, {}
+        before = self._delayed_rounds
+        self._delayed_rounds = {}
         for peer in self._suspects:
             rounds = before.get(peer, 0)
             is_slow = (peer, PROBES) in self._findings

@@ -35,7 +35,8 @@ class StoredStep(msgspec.Struct, array_like=True, frozen=True):
     is_open: bool = False  # another owner may have changes pending under a ballot that this one has promised
 
 
-_encoder, _decoder = msgspec.msgpack.Encoder(), msgspec.msgpack.Decoder(StoredStep)
+_encoder = msgspec.msgpack.Encoder()
+_decoder = msgspec.msgpack.Decoder(StoredStep)
 
 
 def encode_row(step: StoredStep) -> bytes:
@@ -78,10 +79,12 @@ def with_change(record: bytes, change: bytes) -> bytes:
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
     """The record with the dots of a patch whose base a SET has replaced; else b"". By them, the holder finds out that its steps
     were finished (inquiry.py)."""
-    seen, value = versions.seen_dots(head := patches.head_in(patch)), versions.newest(records.head_of(record))
+    seen = versions.seen_dots(head := patches.head_in(patch))
+    value = versions.newest(records.head_of(record))
     if value is None or seen.has(*value.dot) or patches.is_in(record, patch) or as_indexed(record) is not None:
         return b""
-    state, alive = records.decode(records.encoded(record)), records.dots_in(versions.living_versions(head))
+    state = records.decode(records.encoded(record))
+    alive = records.dots_in(versions.living_versions(head))
     kept = [each for each in state.siblings if each.dot in alive or not seen.has(*each.dot)]
     seen.update(versions.seen_dots(record))
     return indexed_if_large(records.encode(records.Record(*seen.lists(), kept, state.world, state.partial)))

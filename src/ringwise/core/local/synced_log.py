@@ -19,7 +19,8 @@ class SyncedLog:
     """Of one node. The calls keep their order."""
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
-        self._store, self._turn = store, turn
+        self._store = store
+        self._turn = turn
         self._position = 0
         self._new: list[Work] = []
         self._waiting: deque[tuple[int, list[Work]]] = deque()
@@ -40,9 +41,11 @@ class SyncedLog:
     def go_on(self) -> None:
         """The log has all of this turn."""
         # hot path
-        store, waiting = self._store, self._waiting
+        store = self._store
+        waiting = self._waiting
         if self._is_noted or store.waits_for_sync:
-            self._position, self._is_noted = store.position, False
+            self._position = store.position
+            self._is_noted = False
         if self._new:
             waiting.append((self._position, self._new))
             self._new = []

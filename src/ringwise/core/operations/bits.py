@@ -45,7 +45,8 @@ class Access(NamedTuple):
             return None
         if new != wanted and self.overflow == SAT:
             new = self._least if wanted < 0 else self._least + (1 << self.width) - 1
-        flipped, start = (old ^ new) % (1 << self.width) << self._shift, self.offset // 8
+        flipped = (old ^ new) % (1 << self.width) << self._shift
+        start = self.offset // 8
         value[start : self.end] = (self._bytes_in(value) ^ flipped).to_bytes(self.end - start)
         return new if self.action == INCRBY else old
 

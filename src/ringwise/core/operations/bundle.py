@@ -36,7 +36,9 @@ class Bundle(Step, kw_only=True):
         """It may be about any member."""
 
     def run(self, draft: Draft) -> bytes:
-        replies, size, before = [], 0, draft.whole()
+        replies = []
+        size = 0
+        before = draft.whole()
         try:
             for step in self.steps:
                 replies.append(reply := step.run(draft) or b"")

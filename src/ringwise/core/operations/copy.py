@@ -135,8 +135,10 @@ def read_context(record: bytes) -> bytes:
 
 def forget(draft: Draft, context: bytes) -> None:
     """RENAME: replaces the versions that were read by a tombstone, or by a mark if a tombstone would hide a later value."""
-    seen, siblings = msgspec.msgpack.decode(context, type=Context), versions.living_versions(draft.record)
-    later, state = unseen([*siblings], DotSet(seen)), as_indexed(draft.record)
+    seen = msgspec.msgpack.decode(context, type=Context)
+    siblings = versions.living_versions(draft.record)
+    later = unseen([*siblings], DotSet(seen))
+    state = as_indexed(draft.record)
     if len(later) == len(siblings) and (state is None or sift(state, Seen.by(seen)) == ([], False)):
         return
     if any(is_value(each) and versions.is_live(each, draft.wall_ms) for each in later):

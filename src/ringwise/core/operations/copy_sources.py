@@ -68,7 +68,9 @@ class _Fields(Source):
 
     def rewritten(self, keys: list[bytes], values: list[bytes], seen: list[Dot]) -> Batch:
         batch: Batch = []
-        role, copied, name_at = self.role, self._fields.copied, Rows.hash_bytes
+        role = self.role
+        copied = self._fields.copied
+        name_at = Rows.hash_bytes
         for key, row in zip(keys, map(decode_row, values), strict=True):
             if len(row) == 1 and row[0].content_type == role:
                 batch.append((key, role, row[0].value))

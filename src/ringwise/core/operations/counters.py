@@ -48,7 +48,8 @@ class _Sum(Struct, gc=False):
     amount: Number
 
     def write(self, draft: Draft) -> None:
-        total, counted = self.amount, self.counted
+        total = self.amount
+        counted = self.counted
         actor = draft.dots.last_actor(draft.whole()) if counted else b""
         for each in counted:
             if each.actor == actor:
@@ -62,7 +63,8 @@ class _Sum(Struct, gc=False):
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
     """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none."""
     # hot path
-    added, pending = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount), draft.sum
+    added = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount)
+    pending = draft.sum
     if type(pending) is _Sum and type(pending.number) is int:
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
     elif (pending := _begun_at_zero(draft.whole(), draft.wall_ms, added)) is not None:
@@ -79,12 +81,15 @@ def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
     """Most counters have never been set, and have not expired. Their `number` is that before `amount`."""
     # hot path
-    number, counted, actor = 0, [], b""
+    number = 0
+    counted = []
+    actor = b""
     if record and record[FORM_AT] != GENERAL:
         return None
     for each in records.unpack(record).siblings if record else ():
         if each.content_type == CONTRIBUTION and each.actor != actor and (whole := _FROM_ZERO(each.value)):
-            number, actor = number + int(whole[1]), each.actor
+            number = number + int(whole[1])
+            actor = each.actor
             counted.append(each)
         elif each.content_type != EXPIRY or 0 < each.expiry_ms <= wall_ms:
             return None
@@ -97,7 +102,8 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
     The client numbers its dots, so a repeated increment has the same dot. If two nodes write it at the same time, the versions
     differ in their stamps or bases. Both stay, and one of them is shown.
     """
-    actor, record = session_actor(session), draft.record
+    actor = session_actor(session)
+    record = draft.record
     last = versions.last_counter(record, actor)
     if counter <= last:
         return True

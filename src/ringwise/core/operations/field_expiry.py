@@ -35,7 +35,8 @@ def fields_expire(draft: Draft, bytes_max: int, expiry_ms: int, condition: int, 
 
         in_parts(draft, names, change, at_once=FIELDS_AT_ONCE)
         return replies
-    fields, deletes = fields_of(HASH, draft, names), is_past(draft, expiry_ms)
+    fields = fields_of(HASH, draft, names)
+    deletes = is_past(draft, expiry_ms)
     new: NewRows = {}
     replaced: list[Sibling] = []
     for name in names:
@@ -92,7 +93,8 @@ def drop_expired(draft: Draft, until_ms: int) -> bool:
     state = versions.expiring_hash(draft.record)
     if state is None or state.expiries is None or not draft.exists():
         return False
-    count, fields = state.count_expired(min(until_ms, draft.wall_ms)), versions.fields_in(HASH, state, draft.wall_ms)
+    count = state.count_expired(min(until_ms, draft.wall_ms))
+    fields = versions.fields_in(HASH, state, draft.wall_ms)
     due = islice(state.expiries.names_from(0), min(count, FIELDS_AT_ONCE))
     if not (gone := [each for name in due if not fields.of(name).exists for each in state.rows[name]]):
         return False

@@ -59,7 +59,9 @@ class Drafts:
     is_linearizable = False  # the step is (R7)
 
     def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
-        self.bucket, self.wall_ms, self.now_ms = bucket, wall_ms, now_ms
+        self.bucket = bucket
+        self.wall_ms = wall_ms
+        self.now_ms = now_ms
         # For each mark: the keys that were used since, with their records then. Those in between are not kept alive.
         self._uses: list[dict[bytes, tuple[Draft, bytes]]] = [{}]
 
@@ -103,8 +105,13 @@ class _OneDraft(Drafts):
     """Gives a step one key and no other."""
 
     def __init__(self, key: bytes, draft: Draft) -> None:
-        self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, [{}]
-        self._key, self._draft, self.is_linearizable = key, draft, draft.is_linearizable
+        self.bucket = draft.bucket
+        self.wall_ms = draft.wall_ms
+        self.now_ms = draft.now_ms
+        self._uses = [{}]
+        self._key = key
+        self._draft = draft
+        self.is_linearizable = draft.is_linearizable
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if key != self._key:

@@ -29,9 +29,11 @@ def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
     pending = draft.sum
     if type(pending) is RowWrites and pending.goes_on(HASH.entry, ()) and pending.has_room(pairs, bytes_max):
         # An entry may take the place of a version that is not written yet.
-        fields, unwritten = cast("Fields", pending.members), pending.new
+        fields = cast("Fields", pending.members)
+        unwritten = pending.new
     else:
-        fields, unwritten = fields_of(HASH, draft, pairs[::2]), _NO_ROWS
+        fields = fields_of(HASH, draft, pairs[::2])
+        unwritten = _NO_ROWS
     added = 0
     new: NewRows = {}
     replaced: list[Sibling] = []
@@ -57,7 +59,8 @@ def _are_no_longer(fields: Fields, pairs: Sequence[bytes]) -> bool:
 def hash_increment(draft: Draft, bytes_max: int, name: bytes, amount: bytes, is_decimal: bool = False) -> bytes:
     """Returns the value."""
     fields = fields_of(HASH, draft, (name,))
-    field, actor = fields.of(name), draft.dots.last_actor(draft.written)
+    field = fields.of(name)
+    actor = draft.dots.last_actor(draft.written)
     checked_sum(field, decimal_of(amount) if is_decimal else int(amount), FieldNotANumber)
     own = amount_text(total_of(amount, [maps.amount_of(each) for each in field.counted if each.actor == actor]))
     value = total_of(field.payload, [own, *[maps.amount_of(each) for each in field.counted if each.actor != actor]])

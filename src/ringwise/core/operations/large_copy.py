@@ -78,7 +78,8 @@ def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> 
 
 def place_body(draft: Draft, actor: bytes, expiry_ms: int) -> None:
     pause()  # so no later step shares its write, which the other owners could not make from the body
-    body, old = draft.bucket.staged.get(draft.bucket.row_key(actor)), draft.record
+    body = draft.bucket.staged.get(draft.bucket.row_key(actor))
+    old = draft.record
     if body is None or any(has_placed(draft, each) for each in body.vector):
         raise Busy(NOT_STAGED)
     if not body.rows.size:
@@ -92,7 +93,8 @@ def place_body(draft: Draft, actor: bytes, expiry_ms: int) -> None:
     draft.record = draft.dots.replace(old, [(MARK, mark)], None, max(stamp, draft.stamp or draft.clock.issue()))
     if expiry_ms:
         draft.expire(expiry_ms)
-    rest, seen = as_indexed(draft.record), versions.seen_dots(draft.record)
+    rest = as_indexed(draft.record)
+    seen = versions.seen_dots(draft.record)
     seen.update(versions.seen_dots(body))
     seen.add([MARK_DOT] * draft.marks)  # afterwards, the other owners could not make the state from the body
     missing = rest.progress.missing if rest else ()

@@ -38,7 +38,8 @@ def with_late(state: bytes, late: bytes) -> bytes:
     if any((large := as_indexed(each)) is not None and not is_inline(large) for each in (state, late)):
         after = _with_late_in_pages(state, late)
         return state if _hash_of_versions(after) == _hash_of_versions(state) else after
-    agreed, ordinary = records.unpack(state), records.unpack(late)
+    agreed = records.unpack(state)
+    ordinary = records.unpack(late)
     merged = versions.merge_states(agreed, ordinary)
     kept = _kept(merged.siblings, agreed.siblings, DotSet(agreed), set(ordinary.siblings).__contains__)
     return state if kept == agreed.siblings else indexed_collection.encode(structs.replace(merged, siblings=kept))
@@ -51,10 +52,8 @@ def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
     if value is not None and (large := as_indexed(merged)) is not None:
         merged = without(large, Ended(value.stamp))
     large, in_late = as_indexed(merged), as_indexed(late)
-    some, agreed = (
-        _with_one_member(merged, large is not None and not large.is_pure),
-        _with_one_member(state, value is not None),
-    )
+    some = _with_one_member(merged, large is not None and not large.is_pure)
+    agreed = _with_one_member(state, value is not None)
 
     def is_in_late(version: Sibling) -> bool:
         theirs = records.unpack(late).siblings if in_late is None else in_late.versions()

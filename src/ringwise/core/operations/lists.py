@@ -40,7 +40,8 @@ class _Ends:
         record = draft.record
         if (stored := or_list.elements(record, draft.wall_ms)) is None:
             raise WrongType
-        self.stored, self.first = stored, 0
+        self.stored = stored
+        self.first = 0
         self.number = self.end = stored.size  # of its elements
         self.pushed: dict[bool, deque[bytes]] = {}  # by whether it is the left side; the outermost last
         self.size = size_of(record)  # in bytes, at most
@@ -72,7 +73,8 @@ class _Ends:
         return sum(map(len, self.pushed.values())) + self.first + self.stored.size - self.end
 
     def write(self, draft: Draft) -> None:
-        stored, added = self.stored, []
+        stored = self.stored
+        added = []
         for left, elements in self.pushed.items():
             added += _pushed(draft, stored, left, elements)
         removed = stored.entries(0, self.first) if self.first else ()
@@ -138,7 +140,9 @@ def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements
             ends.pushed[left] += elements
         else:
             ends.pushed[left] = deque(elements)
-        ends.number, ends.size, draft.sum = ends.number + len(elements), size, ends
+        ends.number = ends.number + len(elements)
+        ends.size = size
+        draft.sum = ends
     return ends.number
 
 
@@ -158,7 +162,8 @@ def list_trim(draft: Draft, start: int, stop: int, most: int = 0) -> list[tuple[
     first, end = span(start, stop, size := ends.number)
     sides = [(left, low, high) for left, low, high in ((True, 0, first), (False, end, size)) if low < high]
     if most and first + size - end > most:
-        entry, stamp = _elements(draft).entry, versions.max_stamp(draft.record)
+        entry = _elements(draft).entry
+        stamp = versions.max_stamp(draft.record)
         return [(left, (position_of(entry(low)), position_of(entry(high - 1)), stamp)) for left, low, high in sides]
     if first + size - end > AT_ONCE:
         check_removal(ends.size * (end - first) // size, first + size - end)  # a small rest travels whole
@@ -203,8 +208,11 @@ def list_remove(
 ) -> tuple[int, Stretch | None]:
     """Removes elements of a stretch, from its left or its right end: up to `most` (0: all), and only those that are `equal` to an
     element, if it is given. Returns how many, and the rest of the stretch, unless it has come to its end."""
-    elements, stamp = _elements(draft), stamp or versions.max_stamp(draft.record)
-    start, end, most = elements.index_of(low), elements.index_of(high + b"\0"), most or len(elements) + 1
+    elements = _elements(draft)
+    stamp = stamp or versions.max_stamp(draft.record)
+    start = elements.index_of(low)
+    end = elements.index_of(high + b"\0")
+    most = most or len(elements) + 1
     if equal:
         found = []
         for _, each in paced(islice(elements.find(equal[0], start, end, not left), most)):

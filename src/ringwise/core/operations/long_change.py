@@ -44,7 +44,8 @@ def in_parts(
     at_once: int = 0,
 ) -> int:
     """Returns the sum of the results. `first` takes the place of `change` for the first part. A Failure undoes all parts."""
-    before, total = draft.record, 0
+    before = draft.record
+    total = 0
     pause()
     try:
         for at, part in enumerate(parts(items, at_once or AT_ONCE)):

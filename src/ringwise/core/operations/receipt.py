@@ -86,7 +86,8 @@ class StepWithReceipt(WideStep, kw_only=True):
         return StepWithReceipt.of(key, step, receipt_key, prefix, bool(is_repeated))
 
     def arguments(self) -> Arguments:
-        name, kind = self.step.name.encode(), self.step.kind.encode()
+        name = self.step.name.encode()
+        kind = self.step.kind.encode()
         return self.receipt_key, self.prefix, int(self.is_repeated), name, kind, *self.step.arguments()
 
     def named_keys(self) -> Sequence[bytes]:
@@ -100,7 +101,8 @@ class StepWithReceipt(WideStep, kw_only=True):
         # hot path
         if draft.receipt is None or self.is_repeated or draft.bucket.prefix != self.prefix:
             raise OutOfReach(draft.bucket, self.receipt_key)
-        before, draft.is_unbounded = draft.whole(), True
+        before = draft.whole()
+        draft.is_unbounded = True
         try:
             receipt = msgpack.encode(Receipt(self._reply_on(draft), "", ""))
             if draft.whole() is not before:
@@ -136,7 +138,8 @@ class StepWithReceipt(WideStep, kw_only=True):
         return step.run_in(drafts) if isinstance(step, WideStep) else self._reply_on(drafts.draft(self.key, True))
 
     def _reply_on(self, draft: Draft) -> bytes:
-        step, before = self.step, draft.whole()
+        step = self.step
+        before = draft.whole()
         if (reply := step.run(draft)) is not None:
             return reply
         return msgpack.encode(

@@ -53,7 +53,8 @@ def write_rows(
 ) -> None:
     """Writes a version for each of some members, and covers what is obsolete. Raises CollectionTooLarge."""
     # hot path
-    record, pending = draft.written, draft.sum
+    record = draft.written
+    pending = draft.sum
     marks, old_marks = members.mark(members.cut) if members.cut or members.obsolete else ((), ())
     if (
         type(record) is IndexedCollection

@@ -29,10 +29,13 @@ def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> i
     """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
     if len(pairs) > AT_ONCE:
         return in_parts(draft, pairs, lambda part: score_set(draft, bytes_max, conditions, *part))
-    fields, count, adds = fields_of(SORTED, draft, pairs[::2]), 0, False
+    fields = fields_of(SORTED, draft, pairs[::2])
+    count = 0
+    adds = False
     chosen: dict[bytes, Payload] = {}
     for at in range(0, len(pairs), 2):
-        member, payload = pairs[at], pairs[at + 1]
+        member = pairs[at]
+        payload = pairs[at + 1]
         old = score_from(chosen[member]) if member in chosen else fields.score(member)
         if not conditions or _meets(old, score_from(payload), conditions):
             count += old is None or bool(conditions & COUNTS_CHANGED and old != score_from(payload))
@@ -65,7 +68,8 @@ def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes
     """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber."""
     # hot path
     fields = fields_of(SORTED, draft, (member,))
-    field, actor = fields.of(member), draft.dots.last_actor(draft.written)
+    field = fields.of(member)
+    actor = draft.dots.last_actor(draft.written)
     old = fields.score(member)
     if conditions and not _meets(old, inf, conditions & (NX | XX)):
         return None
@@ -104,7 +108,8 @@ def score_take(draft: Draft, count: int, highest: bool) -> Ranked:
 
 def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> int:
     fields = fields_of(SORTED, draft)
-    range_, members = Range(by, start, stop), ranked(fields.scores())
+    range_ = Range(by, start, stop)
+    members = ranked(fields.scores())
     if len(members) > AT_ONCE:
         check_removal(size_of(draft.written), len(range_.ranks_in(members)), is_scattered=True)
     return remove_fields(draft, fields, [member for _, member in range_.of(members)])
@@ -116,13 +121,16 @@ def score_remove_part(
     """The same for up to `most` members. Returns how many, and the `rest` with which it goes on, if there is any: the score and
     the name of its first member, and of its last one. So ranks count as they were at the first part."""
     fields = fields_of(SORTED, draft)
-    range_, members = Range(by, start, stop), ranked(fields.scores())
+    range_ = Range(by, start, stop)
+    members = ranked(fields.scores())
     if rest:
-        first, behind = (score_from(rest[0]), rest[1]), (score_from(rest[2]), rest[3] + b"\0")
+        first = (score_from(rest[0]), rest[1])
+        behind = (score_from(rest[2]), rest[3] + b"\0")
         ranks = range(rank_of(members, first), rank_of(members, behind))
     else:
         ranks = range_.ranks_in(members)
-    part, left = members[ranks.start : ranks.start + len(ranks[:most])], ranks[most:]
+    part = members[ranks.start : ranks.start + len(ranks[:most])]
+    left = ranks[most:]
     ends = [members[left[0]], members[left[-1]]] if left else []
     count = remove_fields(draft, fields, [member for _, member in (range_.of(part) if by == LEX else part)])
     return count, [each for score, member in ends for each in (score_bytes(score), member)]

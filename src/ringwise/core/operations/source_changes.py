@@ -111,7 +111,8 @@ def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> It
     """Yields the members that differ between two states. It reads pages, so a worker runs it."""
     if is_replaced(role, earlier, wall_ms) or is_replaced(role, later, wall_ms):
         return
-    before, after = _lookup(role, earlier, wall_ms), _lookup(role, later, wall_ms)
+    before = _lookup(role, earlier, wall_ms)
+    after = _lookup(role, later, wall_ms)
     for name in changed_members(earlier, later, role):
         if (change := Change(name, before(name), after(name))).before != change.after:
             yield change
@@ -141,10 +142,12 @@ def leave(draft: Draft, role: bytes, context: bytes) -> tuple[bytes, bool] | Non
 
 def put_changes(draft: Draft, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
     """`expiry_ms`: of the key, which loses it if it is empty for a moment."""
-    role, changes = content_type.decode(), _decode_changes(packed)
+    role = content_type.decode()
+    changes = _decode_changes(packed)
     if is_replaced(role, draft.record, draft.wall_ms) or 0 < expiry_ms <= draft.wall_ms:
         return
-    present, was_empty = _lookup(role, draft.record, draft.wall_ms), not draft.exists()
+    present = _lookup(role, draft.record, draft.wall_ms)
+    was_empty = not draft.exists()
     due: dict[bytes, Shown | None] = {}
     for change in changes:
         is_head = role == STREAM.entry and stream_rows.NAME_LENGTH + change.name == stream_rows.HEAD_NAME

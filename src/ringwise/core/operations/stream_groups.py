@@ -67,7 +67,8 @@ class Counts(NamedTuple):
         return self.added_upto(id_) if self.head.added else read
 
     def lag_of(self, group: Group) -> int | None:
-        head, last = self.head, group.last
+        head = self.head
+        last = group.last
         if not (head.added and self.length):
             return 0
         if max(last, head.deleted) < self.first:
@@ -80,7 +81,10 @@ class _Visit:
     """The changes of a command in which a consumer takes part."""
 
     def __init__(self, draft: Draft, stream: Stream, group: Group, consumer: bytes) -> None:
-        self.draft, self.stream, self.group, self.consumer = draft, stream, group, consumer
+        self.draft = draft
+        self.stream = stream
+        self.group = group
+        self.consumer = consumer
         self.is_active = False
         self._changed: dict[bytes, bytes | None] = {}  # values, by name
         self._section = section_of(PENDING, group.name)
@@ -106,7 +110,8 @@ class _Visit:
 
     def end(self, bytes_max: int) -> None:
         """A stream that is full can still be read, up to half as much again."""
-        stream, now_ms = self.stream, self.draft.now_ms
+        stream = self.stream
+        now_ms = self.draft.now_ms
         row = stream.row(rows.consumer_name(self.group.name, self.consumer))
         before = rows.consumer_in(row.value) if row else None
         if before and not self._changed and 0 <= now_ms - before.seen_ms < SEEN_STEP_MS:
@@ -126,7 +131,8 @@ def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
 
 def group_set(draft: Draft, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
     """Creates a group, or moves it. A new one replaces what a partition may have left of an earlier one."""
-    old, head = stream.row(rows.group_name(name)), stream.head()
+    old = stream.row(rows.group_name(name))
+    head = stream.head()
     added = [Group(name, read, [cursor_at(draft, stream.epoch(), last)]).value()]
     if stream.head_row() is None:
         added.append(head.value())
@@ -166,9 +172,13 @@ def group_read(
 
 
 def _deliver(visit: _Visit, count: int, awaits_ack: bool) -> Delivered:
-    stream, group = visit.stream, visit.group
-    found, is_caught_up = page(stream.undelivered(group), count), stream.is_caught_up(group)
-    ids, read, counts = [each.value[ENTRY_ID] for each in found], group.read, Counts.of(stream)
+    stream = visit.stream
+    group = visit.group
+    found = page(stream.undelivered(group), count)
+    is_caught_up = stream.is_caught_up(group)
+    ids = [each.value[ENTRY_ID] for each in found]
+    read = group.read
+    counts = Counts.of(stream)
     for last, id_ in pairwise([group.last, *ids]):
         read = counts.read_with(read if is_caught_up else UNKNOWN, last, id_)
         if awaits_ack:
@@ -180,7 +190,8 @@ def _deliver(visit: _Visit, count: int, awaits_ack: bool) -> Delivered:
 
 
 def _deliver_again(visit: _Visit, after: Id, count: int) -> Delivered:
-    stream, delivered = visit.stream, []
+    stream = visit.stream
+    delivered = []
     pending = stream.pending(visit.group.name, rows.shifted(after, 1) or after, consumer=visit.consumer)
     for id_, _, _, deliveries in (Pending.of(row.value) for row in islice(pending, count or None)):
         if twins := [each.value for each in stream.between_ids(id_, id_)]:
@@ -208,7 +219,8 @@ class Claim(NamedTuple):
 
 def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
     """None if the entry was deleted; then it is no longer pending."""
-    pending, twins = visit.pending(id_), [each.value for each in visit.stream.between_ids(id_, id_)]
+    pending = visit.pending(id_)
+    twins = [each.value for each in visit.stream.between_ids(id_, id_)]
     if not twins:
         if pending is not None:
             visit.drop(id_)
@@ -236,7 +248,8 @@ def group_claim_idle(
     draft: Draft, bytes_max: int, stream: Stream, group: Group, claim: Claim, start: Id, count: int
 ) -> tuple[Id, Delivered, list[Id]]:
     """Returns where to go on, the claimed entries, and the pending ids that were deleted."""
-    visit, deleted = _Visit(draft, stream, group, claim.consumer), []
+    visit = _Visit(draft, stream, group, claim.consumer)
+    deleted = []
     claimed: Delivered = []
     ids = (row.value[rows.PENDING_ID] for row in stream.pending(group.name, start))
     for id_ in paced(islice(ids, count * TRIES_PER_CLAIM), CLAIMED_AT_ONCE):

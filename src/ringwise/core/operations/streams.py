@@ -66,7 +66,8 @@ class _Ends:
     def __init__(self, draft: Draft) -> None:
         self.stored = stored = stream_of(draft)
         self.head = head = stored.head()
-        self.last, self.added = head.last, head.added
+        self.last = head.last
+        self.added = head.added
         self.start = stored.rank(ENTRIES)
         self.number = stored.size - self.start - (stored.head_row() is not None)  # of its entries
         self.trimmed: list[Sibling] = []
@@ -89,7 +90,8 @@ class _Ends:
 
     def excess(self, trim: Trim, coming: Sequence[bytes] = ()) -> int:
         """How many entries a trim removes, once these are added. Blocks count from the first entry that there ever was."""
-        length, below = self.number + len(coming), ENTRIES + trim.below
+        length = self.number + len(coming)
+        below = ENTRIES + trim.below
         if trim.length == ANY:
             count = max(0, self.stored.rank(below) - self.start - len(self.trimmed))
             count += bisect_left(self.new, below) + bisect_left(coming, below)
@@ -205,9 +207,12 @@ def cursor_at(draft: Draft, epoch: bytes, id_: Id) -> rows.Cursor:
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
     """Its row in a copy. The entries of a copy have new dots, so a group that has yet to catch up begins again at the first
     entry that it has left out."""
-    last, read, left_out = group.last, group.read, next(stream.undelivered(group), None)
+    last = group.last
+    read = group.read
+    left_out = next(stream.undelivered(group), None)
     if left_out is not None and left_out.value[ENTRY_ID] <= last:
-        last, read = rows.shifted(left_out.value[ENTRY_ID], -1) or rows.LEAST_ID, rows.UNKNOWN
+        last = rows.shifted(left_out.value[ENTRY_ID], -1) or rows.LEAST_ID
+        read = rows.UNKNOWN
     return rows.Group(group.name, read, [rows.Cursor(last, rows.NO_EPOCH, [], [])]).value()
 
 
@@ -233,7 +238,8 @@ def stream_store(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
 
 def stream_load(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
     """Puts rows in the place of those with their names. Their idle times begin now, and the last id does not fall."""
-    stream, new = stream_of(draft), {}
+    stream = stream_of(draft)
+    new = {}
     head = stream.head()
     for value in values:
         if value.startswith(ENTRIES):
@@ -251,7 +257,8 @@ def stream_load(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
 def stream_merge(draft: Draft, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]) -> None:
     """Puts rows of the stream that this one was copied from. Groups also deliver entries that come below the last id."""
     stream = stream_of(draft)
-    head, new = stream.head(), [each for each in values if not each.startswith((rows.GROUPS, rows.HEAD))]
+    head = stream.head()
+    new = [each for each in values if not each.startswith((rows.GROUPS, rows.HEAD))]
     for value in values:
         if value.startswith(ENTRIES):
             epoch = head.epoch if value[ENTRY_ID] > head.last else tag_of(draft.dots.prefix, draft.clock.issue())

@@ -86,7 +86,8 @@ def old_string(draft: Draft) -> tuple[Sibling | Write, bytes | Pages]:
 def edit(draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int) -> int:
     """Writes the result of `old_string` with these edits as a new version. Returns its length."""
     # hot path
-    record, size = draft.record, max(len(text), *[offset + len(part) for offset, part in edits])
+    record = draft.record
+    size = max(len(text), *[offset + len(part) for offset, part in edits])
     if size > bytes_max:
         raise ValueTooLong(size, bytes_max)
     may_be_paged = not record or record[FORM_AT] in (PLAIN, GENERAL, PAGED)

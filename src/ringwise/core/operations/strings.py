@@ -73,7 +73,8 @@ def put_unless_seen(
     Raises Busy if a collection has taken its place. As a late write, it may have lost to members that did not know of it.
     """
     version = versions.version_at(head := head_of(draft.record), actor, counter)
-    is_seen, shown = versions.seen_dots(head).has(actor, counter), draft.visible()
+    is_seen = versions.seen_dots(head).has(actor, counter)
+    shown = draft.visible()
     is_collection = shown is not None and is_row(shown)
     if is_seen and version is None and is_collection:
         raise Busy("a collection was written at the same time")

@@ -18,12 +18,14 @@ class BackupStages:
     """Of the last backup that this node has begun. Stages only rise."""
 
     def __init__(self, peers: Peers, topology: Topology) -> None:
-        self._peers, self._topology = peers, topology
+        self._peers = peers
+        self._topology = topology
         self._backup = ""
         self._stages: dict[NodeId, int] = {peers.me: CUT}
 
     def begin(self, backup: str) -> None:
-        self._backup, self._stages = backup, {self._peers.me: HOLDING}
+        self._backup = backup
+        self._stages = {self._peers.me: HOLDING}
 
     def reach(self, stage: int) -> None:
         self._note(self._peers.me, stage)

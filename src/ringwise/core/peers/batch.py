@@ -75,9 +75,12 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
         # hot path
         assert self.state is OPEN, "a batch is sent once"
         self.state = SENT
-        self.id, self.epoch, self.started_ms = peers.next_id(), topology.epoch, now_ms
+        self.id = peers.next_id()
+        self.epoch = topology.epoch
+        self.started_ms = now_ms
         slots = self.slots
-        self.sets, self.is_mixed = (self.replicas,) * len(slots), False
+        self.sets = (self.replicas,) * len(slots)
+        self.is_mixed = False
         if self.is_healthy and len(topology.sets) > 1:
             numbers = picker(slots)(topology.owner_set)
             if topology.spans_datacenters:

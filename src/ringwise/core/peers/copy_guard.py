@@ -91,7 +91,10 @@ class CopyGuard:
         self.witness_heals = False
         self.rival_address: tuple[str, int] | None = None  # The witness knows the member at this other address.
         self.heals: Callable[[], bool] = lambda: False  # It tells an outdated node that healing can refill it (T10).
-        self._marks, self._peers, self._topology, self._conditions = marks, peers, topology, conditions
+        self._marks = marks
+        self._peers = peers
+        self._topology = topology
+        self._conditions = conditions
         self._silence_ms = SILENT_TIMEOUTS * config.request_timeout_ms
         self._hold = hold
         self._id = b""  # It tells this process from others.
@@ -175,7 +178,8 @@ class CopyGuard:
     def receive_reply(self, link: Link, message: MarkReply) -> None:
         process = self._processes.get(link.peer)
         if process is not None and link in process.links:
-            process.answered, process.silent_ms = max(process.answered, message.number), inf
+            process.answered = max(process.answered, message.number)
+            process.silent_ms = inf
         self._marks.receive_reply(link, message)
 
     # -- new members
@@ -183,7 +187,8 @@ class CopyGuard:
     def apply_topology(self) -> None:
         """Gives new members the marks of all, before they hear that they are admitted."""
         new = self._marks.apply_topology()
-        was_member, self._is_member = self._is_member, self._peers.me in self._topology.members
+        was_member = self._is_member
+        self._is_member = self._peers.me in self._topology.members
         if self._is_member and not was_member:
             self._take_first_marks()
         elif new and self._marks.is_in_force:
@@ -201,7 +206,8 @@ class CopyGuard:
         """The member that admits this node has the first word, because the seeds may include copies. Its message may be lost, so
         the Hellos follow, with the newest document first. Of two forks with the same epoch, neither is believed."""
         if self._admission is not None:
-            (peer, message), self._admission = self._admission, None
+            (peer, message) = self._admission
+            self._admission = None
             self._adopt(peer, message.known, message.linked)
         for node, process in sorted(self._processes.items(), key=lambda each: -each[1].epoch):
             lineage = process.origin.lineage
@@ -229,7 +235,9 @@ class CopyGuard:
     # -- judging
 
     def _judge_peer(self, hello: Hello, origin: Origin) -> Copy | None:
-        me, peer, topology = self._peers.me, hello.node, self._topology
+        me = self._peers.me
+        peer = hello.node
+        topology = self._topology
         if peer in topology.former or me not in topology.members:
             return None  # A former member needs the link to hear that it is none.
         kind, member = compare(me, self._marks.lineage, peer, origin.lineage) or (None, None)
@@ -251,7 +259,8 @@ class CopyGuard:
 
         A machine that is put back with its memory keeps its process. But it can tell no more marks, so it is soon `Outdated`.
         """
-        process, now = self._processes.get(peer), self._peers.now
+        process = self._processes.get(peer)
+        now = self._peers.now
         if process is not None and process.id != origin.process:
             return False
         return now.now_ms - self._marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
@@ -288,7 +297,8 @@ class CopyGuard:
             if process is not None and not self._is_member:
                 self._break_links(process)  # Otherwise they would escape the judgement at the admission.
             process = self._processes[hello.node] = _Process(origin.process, origin)
-        process.origin, process.epoch = origin, hello.epoch
+        process.origin = origin
+        process.epoch = hello.epoch
         process.address = hello.host, hello.peer_port
         process.links = [each for each in process.links if each.connected()] + ([link] if link is not None else [])
         if self._is_member:
@@ -318,18 +328,22 @@ class CopyGuard:
 
     def _break_links(self, *processes: _Process) -> None:
         for process in processes:
-            links, process.links, process.silent_ms = process.links, [], inf
+            links = process.links
+            process.links = []
+            process.silent_ms = inf
             for link in links:
                 link.abort()
 
     def _expire(self) -> float:
-        now_ms, members = self._peers.now.now_ms, self._topology.members
+        now_ms = self._peers.now.now_ms
+        members = self._topology.members
         self._break_links(*(each for each in self._processes.values() if each.silent_ms <= now_ms))
         self._processes = {node: each for node, each in self._processes.items() if node in members or each.is_linked}
         doubts = {peer: until_ms for peer, until_ms in self._doubts.items() if until_ms > now_ms}
         relinking = {peer: ms for peer, ms in self._relinking.items() if ms > now_ms and not self._peers.is_up(peer)}
         if (doubts, relinking) != (self._doubts, self._relinking):
-            self._doubts, self._relinking = doubts, relinking
+            self._doubts = doubts
+            self._relinking = relinking
             self._update_hold()
         if not self._has_served and not self.is_starting:
             self._has_served = any(each.is_linked for node, each in self._processes.items() if node in members)

@@ -83,7 +83,8 @@ class PeerDelays:
     """Probes peers in rounds, which its caller begins."""
 
     def __init__(self, peers: Peers, topology: Topology) -> None:
-        self._peers, self._topology = peers, topology
+        self._peers = peers
+        self._topology = topology
         self._samples: dict[NodeId, _Samples] = {}
         self.usual_ms = 0.0  # the median of the witnesses' mean delays
 
@@ -95,7 +96,8 @@ class PeerDelays:
 
     def can_probe(self, peer: NodeId) -> bool:
         """Returns whether the peer is a live member of this data centre. The way to another one is slow by nature."""
-        peers, topology = self._peers, self._topology
+        peers = self._peers
+        topology = self._topology
         is_nearby = peer in topology.members and peer not in topology.distant
         return is_nearby and peer in peers.links and peer not in peers.dead
 

@@ -32,8 +32,13 @@ class Handshake:
         guard: CopyGuard,
     ) -> None:
         self._guard = guard
-        self._member, self._started_ms, self._topology = member, started_ms, topology
-        self._paxos, self._forming, self._clock, self._now = paxos, forming, clock, now
+        self._member = member
+        self._started_ms = started_ms
+        self._topology = topology
+        self._paxos = paxos
+        self._forming = forming
+        self._clock = clock
+        self._now = now
 
     def hello(self) -> Hello:
         """The first frame on every link. Its epoch is on the disk, because peers rely on it (`Paxos.has_document`)."""

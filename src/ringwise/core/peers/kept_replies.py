@@ -73,7 +73,10 @@ class KeptReplies:
     """Those that this node keeps, and those that it reads."""
 
     def __init__(self, peers: Peers, timeout_ms: float, started_ms: int) -> None:
-        self._peers, self._now, self._timeout_ms, self._started_ms = peers, peers.now, timeout_ms, started_ms
+        self._peers = peers
+        self._now = peers.now
+        self._timeout_ms = timeout_ms
+        self._started_ms = started_ms
         self.kept: dict[bytes, _Kept] = {}  # by name
         self._readers: list[_Reader] = []
         self._timer = peers.timers.add(self._check)

@@ -55,7 +55,10 @@ class Marks:
     def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
         """`compute` runs a function in a worker, and calls back with its error."""
         self._may_begin = False  # The node has tried all members, and none of them doubts it.
-        self._peers, self._topology, self._conditions, self._compute = peers, topology, conditions, compute
+        self._peers = peers
+        self._topology = topology
+        self._conditions = conditions
+        self._compute = compute
         self._file: MarkFile | None = None
         self._random_bytes: Callable[[int], bytes]
         self._changed = Signal()
@@ -78,7 +81,8 @@ class Marks:
 
     def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
         """`random_bytes` must not depend on the memory of the process, which a snapshot may bring back."""
-        self._file, self._random_bytes = file, random_bytes
+        self._file = file
+        self._random_bytes = random_bytes
         self._saved, self._known = file.lineage, dict(file.lineage.known)
         self._peers.timers.add(self._go_on, self._changed)
 
@@ -153,7 +157,8 @@ class Marks:
 
     def apply_topology(self) -> set[NodeId]:
         """Forgets former members, and returns the new ones."""
-        before, self._members = self._members, set(self._topology.members)
+        before = self._members
+        self._members = set(self._topology.members)
         for member in before - self._members:
             for table in (self._known, self._heard_ms, self._stored, self._told, self._answered, self._save_took_ms):
                 table.pop(member, None)
@@ -185,11 +190,13 @@ class Marks:
             self._changed.notify()
 
     def _go_on(self) -> float:
-        peers, now_ms = self._peers, self._peers.now.now_ms
+        peers = self._peers
+        now_ms = self._peers.now.now_ms
         if not self.is_in_force or peers.me not in self._members:
             return inf
         if now_ms >= self._tick_ms:
-            self._tick_ms, self._must_save = now_ms + INTERVAL_MS, True
+            self._tick_ms = now_ms + INTERVAL_MS
+            self._must_save = True
             self._wanted = max(self._wanted, self._saved.last.counter + 1)
             if self._waiters or not self._next_witnesses():
                 self._told.clear()
@@ -225,7 +232,8 @@ class Marks:
             is_new = witnesses is not self._witnesses
             lineage = lineage.marked(self._random_bytes(RUN_BYTES) if is_new else lineage.last.run)
             self._answered.clear()
-        must_save, self._must_save = self._must_save, False
+        must_save = self._must_save
+        self._must_save = False
         if witnesses or ((must_save or self._awaited) and lineage != self._saved):
             self._is_saving, self._began_ms = True, self._peers.now.now_ms
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
@@ -251,7 +259,8 @@ class Marks:
             if witnesses is not self._witnesses:
                 self._witnesses, self._first = witnesses, lineage.last.counter
             self._told.clear()
-        awaited, self._awaited = self._awaited, {}
+        awaited = self._awaited
+        self._awaited = {}
         for peer, (link, message) in awaited.items():
             if self._saved_counter(peer) >= message.mark.counter:
                 self._answer(link, message)

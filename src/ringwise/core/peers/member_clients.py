@@ -16,7 +16,9 @@ After: TypeAlias = Callable[[Callable[[], None]], None]  # calls back after a re
 
 class MemberClients:
     def __init__(self, peers: Peers, topology: Topology, after_timeout: After) -> None:
-        self._peers, self._topology, self._after_timeout = peers, topology, after_timeout
+        self._peers = peers
+        self._topology = topology
+        self._after_timeout = after_timeout
         self._answer: Callable[[Connections], tuple[int, str]] = lambda _: (0, "")
 
     def serve(self, answer: Callable[[Connections], tuple[int, str]]) -> None:
@@ -54,7 +56,10 @@ class _Question:
                 self.end()
 
     def end(self) -> None:
-        done, answers, self._done, self._answers = self._done, self._answers, None, {}
+        done = self._done
+        answers = self._answers
+        self._done = None
+        self._answers = {}
         for member in answers:
             self._peers.end_in_background(member, self.id)
         if done is not None:

@@ -979,7 +979,8 @@ decode = _message_decoder.decode  # for the body of a frame
 
 def encode_large(write: Write) -> LargeFrame:
     """As `encode`, but it does not copy the chunk."""
-    body, tail = _encode(msgspec.structs.replace(write, chunk=b"")), _encode(write.owner)
+    body = _encode(msgspec.structs.replace(write, chunk=b""))
+    tail = _encode(write.owner)
     return LargeFrame(body[: -len(tail) - len(_encode(b""))], bytes_header(write.chunk), write.chunk, tail)
 
 

@@ -62,7 +62,8 @@ class Peers:
         self.heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
         # All protocols share these three.
         self.now = TurnClock(config.max_clock_offset_ms // 2, min(SLEEP_MS_MAX, config.update_lag_ms / 4))
-        self.timers, self.turn = Timers(self.now), TurnEnd()
+        self.timers = Timers(self.now)
+        self.turn = TurnEnd()
         self.late_one_answers = Signal()
         self.suspects: set[NodeId] = set()  # These have given a slow answer since local/slow_members.py last looked.
         self.new_suspect = Signal()
@@ -197,7 +198,8 @@ class Peers:
         """One peer nearby at a time gets a huge request."""
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True
-        (other, request_id), waited_ms = self._huge, self.now.now_ms - request.started_ms
+        (other, request_id) = self._huge
+        waited_ms = self.now.now_ms - request.started_ms
         if request_id in self._outstanding.get(other, ()) and waited_ms < WAIT_SHARE * self._config.request_timeout_ms:
             return False
         self._huge = peer, request.id
@@ -344,9 +346,12 @@ class Peers:
         A request that is twice as old is forgotten, because its sender has given up. Otherwise one lost answer would make the
         peer late as long as the link stands.
         """
-        now_ms, timeout_ms, due_ms = self.now.now_ms, self._config.request_timeout_ms * self.now.timeout_factor, inf
+        now_ms = self.now.now_ms
+        timeout_ms = self._config.request_timeout_ms * self.now.timeout_factor
+        due_ms = inf
         may_be_late: Container[NodeId] = self.late if self.now.is_resuming else self._outstanding
-        self.late, self.quiet = set(self.silent), []
+        self.late = set(self.silent)
+        self.quiet = []
         quiet_ms = now_ms - QUIET_SHARE * timeout_ms
         for peer, requests in self._outstanding.items():
             oldest_ms = self._oldest_ms(peer, requests)

@@ -19,7 +19,8 @@ from ringwise.core.peers.requests import Peers
 from ringwise.core.turn_clock import TurnClock
 
 # Of loaded scripts, and again of those that EVAL has brought: texts with values in them must displace no loaded one.
-SCRIPTS_MAX, BYTES_MAX = 10_000, 16 * 1024 * 1024
+SCRIPTS_MAX = 10_000
+BYTES_MAX = 16 * 1024 * 1024
 RUNNING_MAX = 32  # on groups, and as many across groups. Each keeps a Lua state while it waits
 
 
@@ -44,10 +45,13 @@ class Scripts:
     """`load`, `fetch` and `flush` call back when all members that are up have answered, or are past the deadline."""
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, later: Callable[[Work], None]) -> None:
-        self._peers, self._topology, self._now = peers, topology, now
+        self._peers = peers
+        self._topology = topology
+        self._now = now
         self._crossing: dict[int, Sequence[int]] = {}  # by the hash of the text, as `_publishers`
         # A script across groups is admitted before it holds one, and those on a group never wait for it. So neither is stuck.
-        self.on_groups, self.across_groups = Semaphore(RUNNING_MAX, later), Semaphore(RUNNING_MAX, later)
+        self.on_groups = Semaphore(RUNNING_MAX, later)
+        self.across_groups = Semaphore(RUNNING_MAX, later)
         self._publishers: set[int] = set()  # hashes of texts (R13)
         self._forget()
 
@@ -110,7 +114,8 @@ class Scripts:
         self._loaded, self._seen = _Texts(), _Texts()
 
     def _ask(self, flush: bool, loaded: list[bytes], wanted: list[bytes], done: Callable[[], None]) -> None:
-        peers, topology = self._peers, self._topology
+        peers = self._peers
+        topology = self._topology
         question = _Question(self, peers, self._now.now_ms, done)
         frame = encode(ShareScripts(question.id, topology.epoch, flush, loaded, wanted))
         question.waiting = {peer for peer in peers.up(topology.members) if peers.ask(peer, question, frame)}
@@ -120,8 +125,11 @@ class Scripts:
 
 class _Question(Request):
     def __init__(self, scripts: Scripts, peers: Peers, now_ms: float, done: Callable[[], None]) -> None:
-        self._scripts, self._peers, self._done = scripts, peers, done
-        self.id, self.started_ms = peers.next_id(), now_ms
+        self._scripts = scripts
+        self._peers = peers
+        self._done = done
+        self.id = peers.next_id()
+        self.started_ms = now_ms
         self.waiting: set[NodeId] = set()
 
     def answer(self, link: Link, message: Answer) -> None:

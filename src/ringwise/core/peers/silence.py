@@ -46,7 +46,10 @@ class SilentPeers:
     """Probes the peers that owe an answer, and keeps `Peers.silent`."""
 
     def __init__(self, peers: Peers, topology: Topology, config: NodeConfig) -> None:
-        self._peers, self._topology, self._config, self._now = peers, topology, config, peers.now
+        self._peers = peers
+        self._topology = topology
+        self._config = config
+        self._now = peers.now
         self._silences: dict[NodeId, _Silence] = {}
         self._timer = peers.timers.add(self._probe_all, peers.late_one_answers)
 
@@ -64,7 +67,8 @@ class SilentPeers:
             self._silences[peer] = _Silence(link, self._peers.next_id(), self._now.now_ms, share, is_told)
 
     def _probe_all(self) -> float:
-        peers, due_ms = self._peers, inf
+        peers = self._peers
+        due_ms = inf
         for peer in peers.quiet:
             self._notice(peer, QUIET_SHARE, is_told=False)
         for peer, silence in list(self._silences.items()):
@@ -79,7 +83,8 @@ class SilentPeers:
         return due_ms
 
     def _go_on(self, peer: NodeId, silence: _Silence) -> float:
-        peers, now_ms = self._peers, self._now.now_ms
+        peers = self._peers
+        now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms * self._now.timeout_factor
         if now_ms - silence.probed_ms >= QUIET_SHARE * timeout_ms and silence.link.ready():
             silence.probed_ms = now_ms

@@ -40,7 +40,8 @@ class Tally(Struct, eq=False):
         # hot path
         if not (self.open and positions):
             return ()
-        answers, replicas = self._answers, self._sets[positions[0]]
+        answers = self._answers
+        replicas = self._sets[positions[0]]
         if node in answers:
             earlier = self._known(node)
             positions = [*filterfalse(earlier.__contains__, positions)]

@@ -25,8 +25,12 @@ class TopologyVotes:
         save: Callable[[bytes], None],
         compute: Callable[..., None],
     ) -> None:
-        self._paxos, self._topology, self._peers, self._conditions = paxos, topology, peers, conditions
-        self.save, self._compute = save, compute
+        self._paxos = paxos
+        self._topology = topology
+        self._peers = peers
+        self._conditions = conditions
+        self.save = save
+        self._compute = compute
         self._saving = False
         topology.saved_epoch = topology.epoch
 
@@ -35,9 +39,11 @@ class TopologyVotes:
         paxos = self._paxos
         if self._saving or not (paxos.dirty or paxos.outbox):
             return
-        outbox, paxos.outbox = paxos.outbox, []
+        outbox = paxos.outbox
+        paxos.outbox = []
         if paxos.dirty:
-            state, self._saving = paxos.state(), True
+            state = paxos.state()
+            self._saving = True
             saved = partial(self._topology_saved, outbox, state, self._topology.epoch)
             self._compute(partial(self.save, state), saved)
         else:

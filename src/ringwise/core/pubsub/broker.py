@@ -48,7 +48,10 @@ class Broker:
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, config: NodeConfig, started_ms: int) -> None:
         self.subscriptions = Subscriptions()
         self.due: dict[Feed, None] = {}  # feeds that may have something to send at the end of this turn
-        self._peers, self._topology, self._now, self._config = peers, topology, now, config
+        self._peers = peers
+        self._topology = topology
+        self._now = now
+        self._config = config
         self._is_held = False  # it confirms and sends nothing for a moment (core/events/audience.py)
         self._run = started_ms or 1
         self._subscribers: dict[bytes, dict[Subscriber, float]] = {}  # by topic, each with the time since when
@@ -114,8 +117,11 @@ class Broker:
         """Sends a message to its subscribers on all nodes. Returns how many are known."""
         if self._epoch != self._topology.epoch:
             self.meet_members()
-        counts, feeds, receivers = self.subscriptions.counts, self._unknown.copy(), 0
-        published, own_topics = Published(channel, message, sharded, self._now.now_ms, event), []
+        counts = self.subscriptions.counts
+        feeds = self._unknown.copy()
+        receivers = 0
+        published = Published(channel, message, sharded, self._now.now_ms, event)
+        own_topics = []
         for topic in self.subscriptions.matching(channel, sharded):
             receivers += self.total(counts[topic])
             for node in counts[topic]:
@@ -137,7 +143,8 @@ class Broker:
     def after_delivery(self, channels: Iterable[Channel], done: Callable[[], None]) -> None:
         """Calls `done`, now or later, when the subscribers have got this node's messages so far, but for those on nodes that
         are dead or silent."""
-        counts, matching = self.subscriptions.counts, self.subscriptions.matching
+        counts = self.subscriptions.counts
+        matching = self.subscriptions.matching
         nodes = {node for channel in channels for topic in matching(*channel) for node in counts[topic]}
         awaited = {
             feed: feed.added
@@ -150,7 +157,8 @@ class Broker:
             self._deliveries.append((awaited, done))
 
     def _is_delivered(self, awaited: Mapping[Feed, int]) -> bool:
-        dead, feeds = self._peers.dead, self._feeds
+        dead = self._peers.dead
+        feeds = self._feeds
         return all(
             feed.settled >= count or feed.is_silent or feed.peer in dead or feed.peer not in feeds
             for feed, count in awaited.items()
@@ -180,7 +188,8 @@ class Broker:
         return sum(feed.dropped for feed in self._feeds.values())
 
     def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
-        now_ms, event = self._now.now_ms, message.event
+        now_ms = self._now.now_ms
+        event = message.event
         # The times are those of turns, and of two clocks. So the message may be younger than it seems.
         published_ms = now_ms - waited_ms + self._config.request_timeout_ms
         if event is not None and event.expiry_ms:
@@ -261,7 +270,8 @@ class Broker:
         if self._is_held:
             self._timer.wake()  # its feeds still have deadlines
             return
-        due, self.due = self.due, {}
+        due = self.due
+        self.due = {}
         for feed in due:
             feed.make_batches(self._version)
             link = next(
@@ -291,7 +301,8 @@ class Broker:
         while self._confirmations and self._is_acknowledged(self._confirmations[0][0]):
             self._confirmations.popleft()[1](None)
         if self._deliveries:
-            deliveries, self._deliveries = self._deliveries, []
+            deliveries = self._deliveries
+            self._deliveries = []
             for awaited, go_on in deliveries:
                 if self._is_delivered(awaited):
                     go_on()
@@ -300,7 +311,8 @@ class Broker:
         if self._congested:
             self._congested = {feed: None for feed in self._congested if feed.is_congested}
         if self._publishers and not self._congested:
-            publishers, self._publishers = self._publishers, []
+            publishers = self._publishers
+            self._publishers = []
             for done in publishers:
                 done(None)
 

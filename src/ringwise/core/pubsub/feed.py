@@ -54,7 +54,10 @@ class Feed:
         self.epoch = 0  # This node has a feed for each member of the document with this epoch.
         self.is_silent = False  # it has acknowledged nothing for a request timeout, so nobody waits for it
         self.dropped = 0  # messages that were given up
-        self._run, self._now, self._subscriptions, self._own = run, now, subscriptions, own
+        self._run = run
+        self._now = now
+        self._subscriptions = subscriptions
+        self._own = own
         self._queue: deque[Published] = deque()
         self._queued_bytes = 0
         self.added = 0  # messages so far
@@ -68,7 +71,8 @@ class Feed:
             self._subscriptions.forget(self.peer)
         self.dropped += sum(len(each.batch.messages) for each in self._unacknowledged)
         self._unacknowledged.clear()
-        self._session, self._peer_run = session, 0
+        self._session = session
+        self._peer_run = 0
         self.version = -1  # of this node's subscriptions that the peer has acknowledged
         self._changes: dict[bytes, int] = {}
         self._numbered = self._sent = self._received = self._unacknowledged_bytes = 0
@@ -145,7 +149,8 @@ class Feed:
             self._begin(self._session + 1)
         if self._waits_since_ms < inf and now_ms >= self._resend_ms:
             self._resend_ms = now_ms + RESEND_MS
-            self._sent, self._owes_frame = 0, True
+            self._sent = 0
+            self._owes_frame = True
         return self._owes_frame or self._has_news or (self.is_known and bool(self._queue))
 
     # -- receiving
@@ -166,9 +171,11 @@ class Feed:
         for topic, count in batch.changes.items():
             self._subscriptions.set(topic, self.peer, count)
         if batch.answered > self._answered:
-            self._answered, self._answer_epoch = batch.answered, batch.epoch
+            self._answered = batch.answered
+            self._answer_epoch = batch.epoch
         if batch.asked > self._peer_asked:
-            self._peer_asked, self._has_news = batch.asked, True
+            self._peer_asked = batch.asked
+            self._has_news = True
         for message in batch.messages:
             deliver(message, frame.sent_ms - message.at_ms)
 
@@ -185,7 +192,9 @@ class Feed:
         if frame.session > self._session:
             self._begin(frame.session)
         if not self._peer_run:
-            self._peer_run, self._changes, self._has_news = frame.run, dict(self._own), True
+            self._peer_run = frame.run
+            self._changes = dict(self._own)
+            self._has_news = True
             self._note_progress()
         return True
 
@@ -213,7 +222,8 @@ class Feed:
         while room > 0 and (self._has_news or self._changes or (self._queue and self.is_known)):
             changes: dict[bytes, int] = {}
             messages: list[Published] = []
-            size, start = ENTRY_BYTES, self.added - len(self._queue)
+            size = ENTRY_BYTES
+            start = self.added - len(self._queue)
             while self._changes and size < BATCH_BYTES_MAX:
                 topic, count = self._changes.popitem()
                 changes[topic] = count
@@ -240,7 +250,8 @@ class Feed:
         batches: list[FeedBatch | None] = [self._unacknowledged[at].batch for at in range(self._sent, end)]
         for batch in batches or ([None] if self._owes_frame else []):
             yield FeedFrame(self._session, self._run, self._peer_run, self._received, self._now.now_ms, batch)
-        self._sent, self._owes_frame = max(self._sent, end), False
+        self._sent = max(self._sent, end)
+        self._owes_frame = False
 
     def _take(self) -> Published:
         message = self._queue.popleft()

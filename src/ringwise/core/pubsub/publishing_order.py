@@ -37,7 +37,8 @@ class PublishingOrder:
     """The steps of this node's clients that publish, and wait for their exclusion."""
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
-        self._exclude, self._broker = exclude, broker
+        self._exclude = exclude
+        self._broker = broker
         self._waiting: dict[tuple[int, bytes, int], list[Callable[[Leave], None]]] = {}  # one for each connection
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
@@ -52,7 +53,8 @@ class PublishingOrder:
 
     def _run(self, place: tuple[int, bytes, int], end: Callable[[], None]) -> None:
         starts = self._waiting.pop(place)
-        left, channels = len(starts), set[Channel]()
+        left = len(starts)
+        channels = set[Channel]()
 
         def leave(published: Iterable[Channel]) -> None:
             nonlocal left

@@ -36,7 +36,11 @@ class Sentinel:
         self.switches = 0
         # For the subscribers at the sentinel port. It knows no members, so no message of the application gets there.
         self.events = Broker(peers, Topology(), now, NodeConfig(), 0)
-        self._peers, self._topology, self._now, self._broker, self._readiness = peers, topology, now, broker, readiness
+        self._peers = peers
+        self._topology = topology
+        self._now = now
+        self._broker = broker
+        self._readiness = readiness
         self._is_in_use = False
         self._probe_ms = 0.0  # when the next probes are due
         self._missed: dict[NodeId, int] = {}  # by candidate: probes since its last answer
@@ -54,7 +58,8 @@ class Sentinel:
 
     def replica_of(self, named: Member) -> Member:
         """A ready node for the reads of clients. If it were the named one, a hang would cost them a second timeout."""
-        members, before = self._topology.members, self._replica
+        members = self._topology.members
+        before = self._replica
         ready = [peer for peer in self._alive() if self._ready.get(peer) and peer != named.id]
         if ready:
             self._replica = members[before.id if before is not None and before.id in ready else ready[0]]
@@ -107,7 +112,8 @@ class Sentinel:
         ]
 
     def _choose(self) -> None:
-        members, alive = self._topology.members, self._alive()
+        members = self._topology.members
+        alive = self._alive()
         before = self._named
         ready = [peer for peer in alive if self._ready.get(peer)]
         if ready:
@@ -121,7 +127,8 @@ class Sentinel:
             self._announce(before, chosen)
         if chosen is not None and self._replica is not None:
             self.replica_of(chosen)
-        askers, self._askers = self._askers, []
+        askers = self._askers
+        self._askers = []
         for done in askers:
             done(chosen)
 

@@ -76,7 +76,8 @@ class CopySearch(NodeProtocol):
         """Returns when no copy is left in the slots for which `wanted` has a 1."""
         self._wait_for_turn()
         self._wait_for_writes()
-        pauses, failures = Pauses(), count(1)
+        pauses = Pauses()
+        failures = count(1)
         for keys in ranges_of_slots(list(compress(range(ALL_SLOTS), wanted))):
             while keys:
                 began_ms = self._now.now_ms
@@ -99,7 +100,8 @@ class CopySearch(NodeProtocol):
 
     def _next_page(self, keys: Range, failures: Iterator[int]) -> tuple[list[tuple[bytes, bytes]], int]:
         """Returns row keys with their digests, and the position behind them. `failures` counts those of the whole search."""
-        (start, end, wanted), is_one_slot = keys, False
+        (start, end, wanted) = keys
+        is_one_slot = False
         while True:
             rows, upto = self._job.list_rows(partial(self._store.search, start, end, PAGE_KEYS, wanted, bool))
             if rows is not None:
@@ -107,7 +109,8 @@ class CopySearch(NodeProtocol):
             if is_one_slot and not self._store.losses.is_healing and self._unreadable():
                 return [], end
             if not is_one_slot and next(failures) >= TRIES_MAX:
-                end, is_one_slot = min(end, (start >> POSITION_BITS) + 1 << POSITION_BITS), True
+                end = min(end, (start >> POSITION_BITS) + 1 << POSITION_BITS)
+                is_one_slot = True
             else:
                 self._job.sleep(RETRY_MS)
 
@@ -137,7 +140,8 @@ class CopySearch(NodeProtocol):
 
     def _take_answer(self, owner: NodeId, row_keys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
         """Returns whether the owner has refused no key."""
-        same, is_complete = dict(enumerate(row_keys)), True
+        same = dict(enumerate(row_keys))
+        is_complete = True
         for at, theirs in chain.from_iterable(part.items() for part in parts):
             same.pop(at, None)
             is_complete &= theirs is not None

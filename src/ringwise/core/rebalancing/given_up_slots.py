@@ -52,14 +52,16 @@ class GivenUpSlots(CopySearch):
         return self._present[1]
 
     def _find_present(self) -> list[Replicas]:
-        me, document = self._peers.me, self._topology.document
+        me = self._peers.me
+        document = self._topology.document
         if document is not None and me in document.survivors and is_to_plan(document):
             return [each for each in self._topology.sets if each.removed and me in each.serving and each.serving[1:]]
         return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.leaving == me]
 
     def _plan(self) -> float:
         """Begins a search when this node gives up other slots than before."""
-        topology, given_up = self._topology, self.present
+        topology = self._topology
+        given_up = self.present
         if not given_up:
             self._job.cancel()
             self.is_done = False

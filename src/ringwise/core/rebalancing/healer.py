@@ -34,7 +34,8 @@ class Healer(NodeProtocol):
         """`space` returns the free, reserved and stored bytes of the disk (S12)."""
         super().__init__(shared)
         self.audit: Callable[..., None] = lambda _event, **_: None
-        self._paxos, self._space = paxos, space
+        self._paxos = paxos
+        self._space = space
         self._chosen_delay_s = self._config.heal_after_s  # It is None once the document has had it.
         self._absent: list[NodeId] = []
         self._absent_ms = self._counted_ms = 0.0
@@ -66,14 +67,17 @@ class Healer(NodeProtocol):
             self._reports[link.peer] = report, self._now.now_ms
 
     def _go_on(self) -> float:
-        document, now_ms = self._topology.document, self._now.now_ms
+        document = self._topology.document
+        now_ms = self._now.now_ms
         if document is None or self._peers.me not in self._topology.members:
             return inf
         if self._chosen_delay_s == document.heal_after_s:
             self._chosen_delay_s = None
         absent = sorted(self._peers.dead.intersection(self._topology.members)) if document.heal_after_s else []
         if absent != self._absent:
-            self._absent, self._absent_ms, self._counted_ms = absent, 0.0, now_ms
+            self._absent = absent
+            self._absent_ms = 0.0
+            self._counted_ms = now_ms
             self._show(None)
         is_choosing = self._chosen_delay_s is not None
         if not (absent or is_choosing):
@@ -99,7 +103,8 @@ class Healer(NodeProtocol):
         return document is not None and self._paxos.voters_up >= document.majority()
 
     def _report(self, document: Document) -> None:
-        members, since_ms = self._topology.members, self._now.now_ms - RECENT_MS
+        members = self._topology.members
+        since_ms = self._now.now_ms - RECENT_MS
         self._applicants = {node: each for node, each in self._applicants.items() if each[1] > since_ms}
         self._reports = {node: each for node, each in self._reports.items() if each[1] > since_ms}
         claims = {
@@ -167,7 +172,8 @@ class Healer(NodeProtocol):
         else:
             self._conditions.clear("healing_blocked")
         if isinstance(outlook, Remedy):
-            names, when = names_of(outlook.members), _time_text(outlook.wait_ms)
+            names = names_of(outlook.members)
+            when = _time_text(outlook.wait_ms)
             outcome = "lets an empty node take the place of" if outlook.command == "replace" else "gives up"
             self._conditions.set(
                 "healing_planned",

@@ -123,7 +123,8 @@ def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -
 def _is_quorum(document: Document, without_data: Sequence[Member]) -> bool:
     """Returns whether these members can acknowledge a write by themselves, as owners or as fallback nodes (R2)."""
     machines = {member.id: machine_of(member) for member in document.members}
-    ids, datacenter = [member.id for member in without_data], without_data[0].dc
+    ids = [member.id for member in without_data]
+    datacenter = without_data[0].dc
     buckets = {copies_decided_by(rules.number) for rules in document.buckets}  # The slots of dropped ones have no data.
     routes = {number for each in buckets for number in map(document.numbers.__getitem__, slots_of_bucket(each))}
     for owners in {owners for number in routes for owners in document.routes[number].lists}:

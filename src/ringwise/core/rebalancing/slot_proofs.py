@@ -54,12 +54,15 @@ class SlotProofs(NodeProtocol):
         """Notes the handover roots of the slots that other nodes have just left."""
         if not change.moved:
             return
-        topology, tree = self._topology, self._store.tree
-        stored, leaving = self._stored, self._leaving
+        topology = self._topology
+        tree = self._store.tree
+        stored = self._stored
+        leaving = self._leaving
         self._note_moves()
         if leaving:
             self._store.fold(2 * FOLDED_AT_ONCE)  # A tree without the latest writes tells of an earlier state.
-        writers, owner_set = [each.writers for each in topology.sets], topology.owner_set
+        writers = [each.writers for each in topology.sets]
+        owner_set = topology.owner_set
         for slot, node in leaving.items():
             if node not in writers[owner_set[slot]] and tree.ready[slot]:
                 self._handover_roots.setdefault(node, {})[slot] = tree.roots[slot]
@@ -71,7 +74,8 @@ class SlotProofs(NodeProtocol):
                 del self._handover_roots[node]
 
     def _note_moves(self) -> None:
-        topology, me = self._topology, self._peers.me
+        topology = self._topology
+        me = self._peers.me
         self._stored = topology.slots_where(lambda replicas: me in replicas.writers)
         leaving = [each.leaving if me in each.writers and each.leaving != me else None for each in topology.sets]
         nodes = list(map(leaving.__getitem__, topology.owner_set)) if any(leaving) else []
@@ -82,7 +86,8 @@ class SlotProofs(NodeProtocol):
         refusal = self._refuse_epoch(question.epoch)
         slots = [] if refusal else [slot % ALL_SLOTS for slot in question.slots[:ASKED_SLOTS]]
         self._store.fold(FOLDED_AT_ONCE)
-        tree, noted = self._store.tree, self._handover_roots.get(link.peer, {})
+        tree = self._store.tree
+        noted = self._handover_roots.get(link.peer, {})
         present = [tree.roots[slot] * tree.ready[slot] * self._stored[slot] for slot in slots]
         handover = [noted.get(slot, 0) for slot in slots]
         self._peers.post(link, encode(RootsReply(question.id, present, handover, refusal)))

@@ -89,7 +89,8 @@ class SurplusCopies(CopySearch):
         return self._searched == self._topology.changed_max
 
     def _plan(self) -> float:
-        topology, now_ms = self._topology, self._now.now_ms
+        topology = self._topology
+        now_ms = self._now.now_ms
         if self.is_quiescent or not topology.formed or self._peers.me in topology.former:
             self._job.cancel()
             return inf
@@ -109,7 +110,8 @@ class SurplusCopies(CopySearch):
         if self._topology.allows(Format.SLOT_DROPS):
             self._drop_slots(wanted)
         self._search(wanted)
-        self._searched, self._has_found = self._noticed, False
+        self._searched = self._noticed
+        self._has_found = False
 
     # -- whole slots
 
@@ -117,7 +119,8 @@ class SurplusCopies(CopySearch):
         """Drops the slots for which there is a proof. It gives up those that have waited for too long."""
         self._wait_for_turn()
         self._wait_for_writes()
-        tree, deadline_ms = self._store.tree, self._now.now_ms + POSTPONE_MS
+        tree = self._store.tree
+        deadline_ms = self._now.now_ms + POSTPONE_MS
         self._store.fold(FOLDED_AT_ONCE)
         waiting = [slot for slot in compress(range(ALL_SLOTS), wanted) if tree.roots[slot] or not tree.ready[slot]]
         while waiting and self._now.now_ms < deadline_ms:
@@ -130,9 +133,11 @@ class SurplusCopies(CopySearch):
 
     def _drop_some(self, slots: list[int]) -> list[int]:
         """Asks for proofs, and drops what it may. Returns the slots that are worth another try."""
-        tree, free = self._store.tree, self._free_among(slots)
+        tree = self._store.tree
+        free = self._free_among(slots)
         roots = {slot: tree.roots[slot] for slot in free if tree.roots[slot]}
-        proofs, settled = _Proofs(self._noticed), set(free).difference(roots)
+        proofs = _Proofs(self._noticed)
+        settled = set(free).difference(roots)
         with suppress(RemoteFailed):  # The slots without an answer are tried again.
             self._proofs.prove(self._job, roots, proofs.roots)
             settled.update(roots.keys() - proofs.roots.keys())
@@ -149,7 +154,8 @@ class SurplusCopies(CopySearch):
 
     def _approve(self, proofs: _Proofs, slots: Sequence[int]) -> list[int]:
         """Returns the slots whose proofs still hold. The store drops them in this very step, and its tree has all writes."""
-        roots, changed = self._store.tree.roots, self._topology.changed
+        roots = self._store.tree.roots
+        changed = self._topology.changed
         is_unmoved = self._topology.changed_max <= proofs.epoch
         approved = [
             slot
@@ -166,7 +172,9 @@ class SurplusCopies(CopySearch):
 
     def _free_among(self, slots: Sequence[int]) -> list[int]:
         """Returns the slots whose roots are known, and whose drop nothing postpones."""
-        hints, late, voted = self._hints, self._shared.late_writes.keys, self._voted_slots()
+        hints = self._hints
+        late = self._shared.late_writes.keys
+        voted = self._voted_slots()
         if self._are_drops_held() or self._store.failed or not hints.ready or voted is None:
             return []
         if hints.waiting + len(hints.unneeded) + len(late) > PROMISES_MAX:

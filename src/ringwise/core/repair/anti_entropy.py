@@ -57,7 +57,9 @@ class Round(NodeProtocol):
     def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
         """Only a round that an operator has asked for has a report."""
         super().__init__(shared)
-        self._repair, self._tally, self._report = repair, repair.tally, report
+        self._repair = repair
+        self._tally = repair.tally
+        self._report = report
         self.slot = None if report is None else report.slot  # the only one that it compares
         self.is_requested = report is not None
         self.current: PeerRepair | None = None
@@ -123,7 +125,10 @@ class PeerRepair(NodeProtocol):
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, round_: Round, peer: NodeId) -> None:
         super().__init__(shared)
-        self.peer, self._repair, self._round, self._tally = peer, repair, round_, repair.tally
+        self.peer = peer
+        self._repair = repair
+        self._round = round_
+        self._tally = repair.tally
         self._epoch, self._before = self._topology.epoch, (self._store.written, repair.tally.exchanged)
         self._remote = SyncPeer(shared, repair.job, peer, self._obstacle, repair.tally)
         intake = Intake(shared, repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
@@ -134,7 +139,8 @@ class PeerRepair(NodeProtocol):
 
     def run(self) -> None:
         """Raises RemoteFailed."""
-        round_, eviction = self._round, self._repair.eviction
+        round_ = self._round
+        eviction = self._repair.eviction
         compared = eviction.compared  # after another doubt, this set counts no more
         has_caches = eviction.has_buckets and round_.slot is None and self.peer not in compared
         for count, found in enumerate(self.sync.of_shared_slots(round_.slot, round_.is_requested), 1):
@@ -173,7 +179,8 @@ class PeerRepair(NodeProtocol):
             self._round.leave_out(self.peer, *found.left_out)
         for key in found.differing:
             self.exchange.add(key)
-        account, (written, exchanged) = self._repair.account, self._before
+        account = self._repair.account
+        (written, exchanged) = self._before
         listed = found.listed - (0 if self._pace.has_clients else found.copied)
         account.spend(QUESTION_MS + cost_ms(listed) + HASHED_KEY_MS * found.hashed)
         while True:

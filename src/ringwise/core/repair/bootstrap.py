@@ -155,7 +155,8 @@ class Bootstrap(NodeProtocol):
         return inf
 
     def _copy(self) -> None:
-        self.donors, self._synced_from = {}, None
+        self.donors = {}
+        self._synced_from = None
         while self._store.is_dropping:  # The slots may have come back before their old rows are gone.
             self.job.sleep(RETRY_MS)
         round_slots = ROUND_SLOTS_FIRST
@@ -214,7 +215,8 @@ class Bootstrap(NodeProtocol):
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
         """The owner that leaves gives the slots. If it is down, or cannot read all of them, the others do."""
-        leaving, peers = replicas.leaving, replicas.serving
+        leaving = replicas.leaving
+        peers = replicas.serving
         if leaving is not None and self._peers.is_up(leaving):
             donor = self.donors.get(leaving)
             peers = (leaving,) if donor is None or not donor.unreadable else peers

@@ -56,7 +56,9 @@ class Comparison(NodeProtocol):
 
     def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
         super().__init__(remote.shared)
-        self.remote, self._job, self._responder = remote, remote.job, responder
+        self.remote = remote
+        self._job = remote.job
+        self._responder = responder
 
     def pages(self, keys: Range, caches: bool = False) -> Iterator[Finding]:
         """Yields a finding for each page. With `caches`, it compares only the rows of `memory` buckets (S7)."""
@@ -97,13 +99,16 @@ class Comparison(NodeProtocol):
         return [hashed ^ (other or 0) for hashed, other in zip(own, theirs, strict=False)]
 
     def page(self, keys: Range, caches: bool = False) -> Finding:
-        (start, end, wanted), limit = keys, self._responder.page_keys
+        (start, end, wanted) = keys
+        limit = self._responder.page_keys
         self.remote.wait_for_link()
         list_own = self._store.cached if caches else self._store.digests
         rows, upto = self._job.list_rows(partial(list_own, start, end, limit, wanted))
         upto = end if rows is None else upto
         page = self.remote.page(start, upto, limit, wanted, caches=caches)
-        own, theirs, upto = dict(rows or ()), page.by_row(), min(upto, page.end)
+        own = dict(rows or ())
+        theirs = page.by_row()
+        upto = min(upto, page.end)
         differing = []
         for row_key in sorted({row_key for row_key, _ in own.items() ^ theirs.items()}):
             key = DifferingKey(

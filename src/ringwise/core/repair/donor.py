@@ -152,14 +152,16 @@ class Donor(NodeProtocol):
 
     def _copy_batches(self, sync: RangeSync, slots: list[int], between_batches: Callable[[], object]) -> None:
         """Copies these slots from `_start` on. Raises RemoteFailed."""
-        pace, ticket = self._context.pace, 0
+        pace = self._context.pace
+        ticket = 0
         while slots:
             asked_ms = sync.wait_for_room()
             batch, following, ticket = self._ask(sync.remote, slots, ticket)
             self._store_batch(sync.remote, batch)
             if following and self._has_record(unfinished := batch.unfinished_key):
                 self.fetch_later(split_storage_key(unfinished)[1], UNKNOWN)  # The other pages would come in vain.
-                following, ticket = unfinished + b"\0", 0
+                following = unfinished + b"\0"
+                ticket = 0
             size_bytes = batch.size_bytes
             pace.pay(len(batch.keys), asked_ms, size_bytes)
             self.keys += len(batch.keys)
@@ -177,7 +179,8 @@ class Donor(NodeProtocol):
         rows_max = min(BATCH_ROWS_MAX, pace.keys_at_once)
         bytes_max = self._config.frame_bytes_max * BULK_FRAMES
         if pace.has_clients:
-            rows_max, bytes_max = min(rows_max, BATCH_ROWS_MAX // BULK_FRAMES), bytes_max // BULK_FRAMES
+            rows_max = min(rows_max, BATCH_ROWS_MAX // BULK_FRAMES)
+            bytes_max = bytes_max // BULK_FRAMES
         bytes_max = min(bytes_max, self._config.memtable_bytes // BATCHES_IN_MEMTABLE)
         start = max(self._start, slots[0].to_bytes(2))
         if not self._topology.allows(Format.BULK_ROWS):
@@ -251,7 +254,8 @@ class Donor(NodeProtocol):
         while self._differing or len(self._failed) > failed_max:
             if not self._differing:  # The donor repairs a damaged record by itself if it can (S4).
                 sync.remote.wait_for_link(self._now.now_ms + RETRY_MS)
-                self._differing, self._failed = deque(self._failed), []
+                self._differing = deque(self._failed)
+                self._failed = []
             asked_ms = sync.wait_for_room()
             batch = sync.next_batch(self._differing)
             failed = {each.row_key for each in sync.fetch(batch) if each.state is None}

@@ -87,14 +87,16 @@ class HashResponder(NodeProtocol):
 
     def _answer_waiting(self) -> float:
         """Answers the questions that wait for the tree, if it is up to date."""
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for link, question, tries in waiting:
             self.send_hashes(link, question, tries + 1)
         return SOON if self._waiting else inf
 
     def shared_with(self, peer: NodeId) -> bytes:
         """By slot: 1 if both nodes own it, else 0."""
-        topology, me = self._topology, self._peers.me
+        topology = self._topology
+        me = self._peers.me
         if self._shared_slots_epoch != topology.epoch:
             self._shared_slots_epoch = topology.epoch
             self._shared_slots.clear()
@@ -157,7 +159,9 @@ class HashResponder(NodeProtocol):
             return
         if not refusal:
             limit = max(1, min(question.limit, self.bulk_keys if question.records else self.page_keys))
-            start, end, send = question.start, question.end, partial(self._send_page, link, question)
+            start = question.start
+            end = question.end
+            send = partial(self._send_page, link, question)
             wanted = unpack_slots(question.slots, *slots_of_range(start, end))
             if question.records:
                 frame_bytes = self._config.frame_bytes_max
@@ -174,7 +178,8 @@ class HashResponder(NodeProtocol):
         if page is None or refusal:
             reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
         else:
-            row_keys, records = list(map(itemgetter(0), page)), list(map(itemgetter(1), page))
+            row_keys = list(map(itemgetter(0), page))
+            records = list(map(itemgetter(1), page))
             digests = b"".join(map(itemgetter(slice(DIGEST_BYTES)), records))
             if not (question.records and are_plain(records)):
                 records = list(map(_to_send, records)) if question.records else []
@@ -199,7 +204,8 @@ class HashResponder(NodeProtocol):
 
     def hashes_of(self, level: int, numbers: list[int], peer: NodeId) -> list[int | None]:
         """This node's own answer to a question, over the slots that it shares with the peer."""
-        tree, shared = self._store.tree, self.shared_with(peer)
+        tree = self._store.tree
+        shared = self.shared_with(peer)
         match level:
             case messages.ROOT:
                 return [tree.root(shared)]

@@ -63,8 +63,11 @@ class Intake(NodeProtocol):
     ) -> None:
         """`count` gets the number and the bytes of the records of which this node has lacked something."""
         super().__init__(shared)
-        self._job, self._cancellations = job, job.cancellations
-        self._catch_up, self._peer, self._count = catch_up, peer, count
+        self._job = job
+        self._cancellations = job.cancellations
+        self._catch_up = catch_up
+        self._peer = peer
+        self._count = count
         self.is_new_owner = is_new_owner
         self.gained = 0  # such records so far
         self.joins = 0  # with a record of this node, so far

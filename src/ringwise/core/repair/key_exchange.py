@@ -44,8 +44,11 @@ class KeyExchange(NodeProtocol):
     ) -> None:
         """`leave_out` gets the slots of keys that still differ."""
         super().__init__(sync.remote.shared)
-        self._sync, self._remote, self._tally = sync, sync.remote, tally
-        self._leave_out, self._convert = leave_out, convert
+        self._sync = sync
+        self._remote = sync.remote
+        self._tally = tally
+        self._leave_out = leave_out
+        self._convert = convert
         self._differing: deque[DifferingKey] = deque()
         self.batch: list[DifferingKey] = []  # their records are under way (V8)
         self._not_before_ms = 0.0
@@ -66,7 +69,8 @@ class KeyExchange(NodeProtocol):
     def run(self, to_the_end: bool = False) -> None:
         """Exchanges the keys that are due. It waits for the others only if there are too many, or `to_the_end`."""
         while self._differing:
-            seen_ms, confirm_ms = self._differing[0].seen_ms, self._config.repair_confirm_ms
+            seen_ms = self._differing[0].seen_ms
+            confirm_ms = self._config.repair_confirm_ms
             due_ms = max(self._not_before_ms, seen_ms + confirm_ms)
             if self._now.now_ms < due_ms and not to_the_end and len(self) * self._room_of_key < DIFFERING_MAX:
                 return
@@ -98,7 +102,8 @@ class KeyExchange(NodeProtocol):
             elif state[CHECKSUM] != theirs[CHECKSUM]:
                 if rows and size + size_of(state) > self._config.frame_bytes_max:  # B3
                     self._send(rows)
-                    rows, size = [], 0
+                    rows = []
+                    size = 0
                 rows.append((slot, row_key, theirs[CHECKSUM], state))
                 size += size_of(state)
         if rows:

@@ -110,7 +110,8 @@ class BySlot(Mapping[int, int]):
     """Shows a column of a `BucketTree` by slot, without a copy."""
 
     def __init__(self, entries: dict[int, int], column: Sequence[int]) -> None:
-        self.entries, self.column = entries, column
+        self.entries = entries
+        self.column = column
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -178,7 +179,9 @@ class BucketTree:
 
     def add_leaf(self, entry: int, leaf: int) -> bytes:
         """Makes room for a leaf, if possible in the place of an empty one. Returns the new numbers of the entry's leaves."""
-        numbers, hashes, number = self.leaf_numbers[entry], self.leaf_hashes[entry], ALL_LEAVES[leaf : leaf + 1]
+        numbers = self.leaf_numbers[entry]
+        hashes = self.leaf_hashes[entry]
+        number = ALL_LEAVES[leaf : leaf + 1]
         if hashes is None:
             if root := self.root_hashes[entry]:
                 self._set_leaves(entry, numbers + number, array("Q", (root, 0)))
@@ -200,7 +203,8 @@ class BucketTree:
             self.leaves_bytes -= ARRAY_BYTES + 8 * len(before)
         if hashes:
             self.leaves_bytes += ARRAY_BYTES + 8 * len(hashes)
-        self.leaf_numbers[entry], self.leaf_hashes[entry] = numbers, hashes
+        self.leaf_numbers[entry] = numbers
+        self.leaf_hashes[entry] = hashes
 
     def set_hashes(self, entry: int, packed_leaves: int, root: int) -> None:
         """Replaces the leaves and the root of an entry."""
@@ -242,7 +246,8 @@ class MerkleTree:
 
     def add(self, prefix: bytes, leaf: int, terms: int) -> None:
         """Adds terms to a leaf of a bucket, or removes them."""
-        bucket, slot = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree()), leaf >> LEAF_BITS
+        bucket = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree())
+        slot = leaf >> LEAF_BITS
         bucket.add_terms(bucket.entry_of(slot), leaf % LEAVES, terms)
         self.roots[slot] ^= terms
 
@@ -252,7 +257,8 @@ class MerkleTree:
         if bucket is not None:
             self.buckets[prefix] = bucket
         for each in filter(None, (before, bucket)) if before is not bucket else ():
-            roots, of_bucket = self.roots, each.root_hashes
+            roots = self.roots
+            of_bucket = each.root_hashes
             for slot, entry in each.entries.items():
                 roots[slot] ^= of_bucket[entry]
 
@@ -275,7 +281,8 @@ class MerkleTree:
         return reduce(xor, self.groups(shared), 0)
 
     def groups(self, shared: bytes) -> list[int]:
-        roots, end = self.roots, len(shared)
+        roots = self.roots
+        end = len(shared)
         if 0 not in shared:  # the same slot of all groups as one number: a quarter of the time
             together = reduce(xor, [int.from_bytes(roots[first:end:GROUP_SLOTS]) for first in range(GROUP_SLOTS)])
             return array("Q", together.to_bytes(8 * end // GROUP_SLOTS)).tolist()

@@ -62,8 +62,12 @@ class RangeSync(NodeProtocol):
 
     def __init__(self, remote: SyncPeer, responder: HashResponder, intake: Intake, pace: Pace) -> None:
         super().__init__(remote.shared)
-        self.remote, self._job, self._peer = remote, remote.job, remote.peer
-        self._responder, self._intake, self._pace = responder, intake, pace
+        self.remote = remote
+        self._job = remote.job
+        self._peer = remote.peer
+        self._responder = responder
+        self._intake = intake
+        self._pace = pace
         self.comparison = Comparison(remote, responder)
         self.is_equal = True  # no hash has differed, and no tree was missing
         self.is_copying = False  # an owner has asked for a page of records, and has not stored it yet (V8)
@@ -142,7 +146,8 @@ class RangeSync(NodeProtocol):
         if level <= GROUPS and not self._store.tree.all_ready(shared):
             raise SyncFailed(Reason.OVERLOADED, NOT_READY)
         count = CHILDREN.get(level, len(own))
-        differing, treeless = [], set()
+        differing = []
+        treeless = set()
         for at in [at for at, hashed in enumerate(own) if hashed != theirs[at] or hashed is None]:
             number = parents[at // count] * count + at % count if parents else at
             if own[at] is not None and theirs[at] is not None:
@@ -155,14 +160,16 @@ class RangeSync(NodeProtocol):
     def _copy_while_it_pays(self, keys: Range) -> Iterator[Finding]:
         """Copies the old records that differ. It leaves all others to the descent, and so a range in which it gains few."""
         while keys:
-            asked_ms, gained = self.wait_for_room(), self._intake.gained
+            asked_ms = self.wait_for_room()
+            gained = self._intake.gained
             old = stamp_at(self._now.wall_ms - self._config.repair_confirm_ms)
             self.is_copying = True
             try:
                 page, own = self._copy_old_records(keys, old)
             finally:
                 self.is_copying = False
-            gained, listed = self._intake.gained - gained, len(page.row_keys)
+            gained = self._intake.gained - gained
+            listed = len(page.row_keys)
             self._pace.pay(gained, asked_ms, sum(map(len, page.records)))
             self._lacks_most, self._has_paid = gained > NEARLY_ALL * listed, _pays(gained, page.records)
             if not self._has_paid:
@@ -178,7 +185,8 @@ class RangeSync(NodeProtocol):
         rows = dict(row for row in theirs.items() if row[1] != own.get(row[0])) if own else theirs
         self.remote.check()
         while rows:
-            count, joins = LOOKUPS_MAX if self._were_absent else JOINS_MAX, self._intake.joins
+            count = LOOKUPS_MAX if self._were_absent else JOINS_MAX
+            joins = self._intake.joins
             self._intake.store_page(dict(islice(rows.items(), count)) if len(rows) > count else rows, old)
             self._were_absent = (self._intake.joins - joins) * LOOKUPS_MAX < min(count, len(rows)) * JOINS_MAX
             if rows := dict(islice(rows.items(), count, None)):
@@ -195,7 +203,8 @@ class RangeSync(NodeProtocol):
 
     def _own_records(self, keys: Range) -> dict[bytes, bytes]:
         """Reads a page of this node's records past the cache, so that equal ones need no look-up. It may lack some."""
-        limit, bytes_max = 2 * self._page_keys, 2 * self._page_bytes
+        limit = 2 * self._page_keys
+        bytes_max = 2 * self._page_bytes
         rows, _ = self._job.list_rows(
             partial(self._store.read_range, keys.start, keys.end, limit, keys.wanted, bytes_max)
         )
@@ -260,7 +269,8 @@ class RangeSync(NodeProtocol):
 
     def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
         """Returns those of some rows of the page that are not known to be equal here."""
-        digests, keys = page.by_row() if row_keys else {}, []
+        digests = page.by_row() if row_keys else {}
+        keys = []
         for row_key in sorted(row_key for row_key in row_keys if row_key[:BUCKET_BYTES] in self._live):
             local = (self._store.find(slot := slot_of_row(row_key), row_key) or b"")[CHECKSUM]
             if local != digests[row_key]:
@@ -306,7 +316,8 @@ def _pays(needed: int, records: list[bytes]) -> bool:
 
 def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
     """Counts the own records of which the peer has missed a write before the stamp `old`. A large one is only a checksum here."""
-    theirs, count = dict(zip(page.row_keys, page.records, strict=False)), 0
+    theirs = dict(zip(page.row_keys, page.records, strict=False))
+    count = 0
     for row_key, record in own.items():
         other = theirs.get(row_key)
         if other is None:

@@ -42,8 +42,11 @@ class _RangeRefill(NodeProtocol):
 
     def __init__(self, shared: SharedState, job: Job, responder: HashResponder, lost: LostRange) -> None:
         super().__init__(shared)
-        self._job, self._responder, self._lost = job, responder, lost
-        topology, me = self._topology, self._peers.me
+        self._job = job
+        self._responder = responder
+        self._lost = lost
+        topology = self._topology
+        me = self._peers.me
         numbers = sorted(set(topology.owner_set[lost.slots.start : min(lost.slots.stop, topology.slots)]))
         self._sets = [topology.sets[number] for number in numbers if me in topology.sets[number].writers]
         peers = sorted({peer for each in self._sets for peer in each.serving} - {me})
@@ -129,7 +132,9 @@ class Refill(NodeProtocol):
         return inf
 
     def _refill(self) -> None:
-        losses, number, epoch = self._losses, self._losses.number, self._topology.epoch
+        losses = self._losses
+        number = self._losses.number
+        epoch = self._topology.epoch
         if self._noted != number:
             self._noted = number
             self._loader.note_loss()

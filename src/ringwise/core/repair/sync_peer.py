@@ -51,7 +51,8 @@ class SyncPeer(Remote):
     ) -> None:
         """`obstacle` returns a reason if the job has to give up. `tally` counts the bytes of questions about hashes and keys."""
         super().__init__(job, peer, ANSWER_TIMEOUTS * shared.config.request_timeout_ms, partial(_give_up_at, obstacle))
-        self.shared, self._tally = shared, tally
+        self.shared = shared
+        self._tally = tally
 
     def hashes(self, level: int, numbers: list[int]) -> list[int | None]:
         """Returns the root, the hashes of all groups, of the slots of some groups, of the leaves of some slots, or of parts."""

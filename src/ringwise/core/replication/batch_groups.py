@@ -15,7 +15,9 @@ from ringwise.core.peers.requests import Peers
 
 # The code of a batch has its bucket, its group, these flags, and its level.
 GROUP_SHIFT = 22
-INTERNAL, HEALTHY, NOT_BLIND = 1 << 21, 1 << 20, 1 << 19
+INTERNAL = 1 << 21
+HEALTHY = 1 << 20
+NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
@@ -24,7 +26,8 @@ class BatchGroups(dict[int, int]):
     __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
 
     def __init__(self, topology: Topology, peers: Peers) -> None:
-        self._topology, self._peers = topology, peers
+        self._topology = topology
+        self._peers = peers
         self._epoch = topology.epoch
         self._doubtful: set[NodeId] = set()
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
@@ -34,12 +37,14 @@ class BatchGroups(dict[int, int]):
         # hot path
         doubtful = self._peers.doubtful(self._topology.members)
         if self._epoch != self._topology.epoch or doubtful != self._doubtful:
-            self._epoch, self._doubtful = self._topology.epoch, doubtful
+            self._epoch = self._topology.epoch
+            self._doubtful = doubtful
             self.clear()
         return self[owner_set]
 
     def __missing__(self, owner_set: int) -> int:
-        topology, numbers = self._topology, self._numbers
+        topology = self._topology
+        numbers = self._numbers
         replicas = topology.sets[owner_set]
         is_healthy = topology.formed and not replicas.special and self._doubtful.isdisjoint(replicas.owners)
         group: Hashable = owner_set

@@ -75,7 +75,8 @@ class LargeWrites(NodeProtocol):
             self.waiting.remove(write)
         else:
             write.chunk = chunk
-        waiting, self.waiting = self.waiting, []
+        waiting = self.waiting
+        self.waiting = []
         for each in waiting:
             if each.chunk is not None and all(each.row_keys.isdisjoint(other.row_keys) for other in self.waiting):
                 for store in each.stores:

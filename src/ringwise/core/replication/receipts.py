@@ -95,7 +95,8 @@ class Receipts(NodeProtocol):
             return False
         if bucket.evicts or step.only_reads or step.name in _HARMLESS_TWICE:
             return False
-        group, strict = bucket.group_of(key), self._strict(level, bucket.slot_of(key))
+        group = bucket.group_of(key)
+        strict = self._strict(level, bucket.slot_of(key))
         name = receipt_key(group or _ANY_TAG, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
         if strict is None or bucket.group_of(name) != group or len(name) > self._config.key_bytes_max:
             return False

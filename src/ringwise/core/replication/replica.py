@@ -92,7 +92,8 @@ class Replica(NodeProtocol):
         self._eviction = eviction
         self._guarded = shared.guarded
         self._incoming = shared.incoming
-        self._reservations, self._reserved = reservations, reservations.names
+        self._reservations = reservations
+        self._reserved = reservations.names
         self._catch_up = catch_up
         self._hints = hints
         self._large = LargeWrites(shared)
@@ -115,14 +116,16 @@ class Replica(NodeProtocol):
         """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited."""
         # hot path
         self._shared.requests += 1
-        chunk, size = indexed or decode_chunk(message.chunk), 0 if indexed else len(message.chunk)
+        chunk = indexed or decode_chunk(message.chunk)
+        size = 0 if indexed else len(message.chunk)
         may_wait = size and (size >= LARGE_BYTES or self._large.waiting)
         if may_wait and self._large.take(chunk, partial(self.write, link, message)):
             return
         if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and chunk.records and rows.may_be_large(chunk.records):
             chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
         refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
-        slots, row_keys = chunk.slots, chunk.row_keys
+        slots = chunk.slots
+        row_keys = chunk.row_keys
         if not refusal and row_keys and row_keys[0][:BUCKET_BYTES] not in self._live:
             refusal = messages.STALE  # T5: the bucket was flushed; all rows of a frame are of one incarnation
         if not refusal and message.owner:
@@ -153,7 +156,8 @@ class Replica(NodeProtocol):
 
     def _keep_hints(self, message: Write, chunk: Chunk) -> int:
         """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
-        owner, row_keys = message.owner, chunk.row_keys
+        owner = message.owner
+        row_keys = chunk.row_keys
         if row_keys and is_memory_row(row_keys[0]):  # S7: a hint without a whole record would make owners evict theirs
             if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
                 return messages.STALE
@@ -210,7 +214,9 @@ class Replica(NodeProtocol):
         if not self._loader.has_room_for_pages:
             self._late_write(link, message).refused.append((position, messages.OVERLOADED))
             return
-        slot, row_key, record = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
+        slot = chunk.slots[position]
+        row_key = chunk.row_keys[position]
+        record = chunk.records[position]
         local = self._store.find(slot, row_key) or b""
         is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(row_key, local, record)
         tried = _Tried(local, record if is_long or deltas.is_delta(record) else b"")
@@ -230,7 +236,9 @@ class Replica(NodeProtocol):
         self._loader.read_pages(tried.merge, write, is_long=is_long)
 
     def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
-        slot, row_key, record = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
+        slot = chunk.slots[position]
+        row_key = chunk.row_keys[position]
+        record = chunk.records[position]
         if self._store.failed:
             reply.refused.append((position, messages.NOT_WRITING))
         elif row_key[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
@@ -284,7 +292,9 @@ class Replica(NodeProtocol):
 
     def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
         """R11: a write comes to a key that got a plain SET while it was reserved. Without a reply, it is still to be merged."""
-        slot, row_key, reservations = chunk.slots[position], chunk.row_keys[position], self._reservations
+        slot = chunk.slots[position]
+        row_key = chunk.row_keys[position]
+        reservations = self._reservations
         overlapping = reservations.overlapping_set(row_key)
         if reply is not None:
             if not versions.is_hidden(overlapping, self._store.find(slot, row_key) or b""):
@@ -327,7 +337,9 @@ class Replica(NodeProtocol):
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
         """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
-        slot, row_key, stub = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
+        slot = chunk.slots[position]
+        row_key = chunk.row_keys[position]
+        stub = chunk.records[position]
 
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
@@ -352,7 +364,9 @@ class Replica(NodeProtocol):
 
     def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
         """V4: the record is joined in parts. Then it is written again, which changes nothing, and makes its reply."""
-        slot, row_key, record = chunk.slots[position], chunk.row_keys[position], chunk.records[position]
+        slot = chunk.slots[position]
+        row_key = chunk.row_keys[position]
+        record = chunk.records[position]
 
         def joined(state: bytes | None) -> None:
             if state is None:
@@ -394,7 +408,8 @@ class Replica(NodeProtocol):
         state = self._incoming.store(slot, row_key, local, record, merge)
         if state != record and (stamp := versions.shadowing_stamp(state, record)):
             reply.higher.append((position, stamp))
-            holder, is_replaced = self._reservations.holder_of(row_key), versions.is_replaced(record, state)
+            holder = self._reservations.holder_of(row_key)
+            is_replaced = versions.is_replaced(record, state)
             is_replaced = is_replaced or has_found(self._shared.proposals, row_key, record, stamp)
             if holder or is_replaced:
                 reply.contested.append(position)
@@ -503,7 +518,9 @@ class Replica(NodeProtocol):
             return
         for position in cold:
             if position not in stale:
-                slot, row_key, digest = message.slots[position], message.row_keys[position], message.digests[position]
+                slot = message.slots[position]
+                row_key = message.row_keys[position]
+                digest = message.digests[position]
                 again = partial(self._read_loaded, link, message.id, message.synced, position, slot, row_key, digest)
                 refuse = partial(self._refuse_read, link, message.id, message.synced, position)
                 if records[position] is None:
@@ -538,7 +555,8 @@ class Replica(NodeProtocol):
                 size += size_of(records[position])
                 if size > self._config.frame_bytes_max:
                     self._reply(link, part, synced)
-                    part, size = ReadReply(reply.id, [], [], [], [], reply.pending), 0
+                    part = ReadReply(reply.id, [], [], [], [], reply.pending)
+                    size = 0
         if part.positions or part.refused:
             self._reply(link, part, synced)
 

@@ -43,12 +43,14 @@ class DeadBacklog(NodeProtocol):
     def per_minute(self) -> Waiting:
         if len(self._counts) < 2:
             return Waiting()
-        (first_ms, first), (last_ms, last) = self._counts[0], self._counts[-1]
+        (first_ms, first) = self._counts[0]
+        (last_ms, last) = self._counts[-1]
         return Waiting(*(round((b - a) * 60_000 / (last_ms - first_ms)) for a, b in zip(first, last, strict=True)))
 
     def _count(self) -> float:
         """Counts one bucket in each run."""
-        now_ms, store = self._now.now_ms, self._store
+        now_ms = self._now.now_ms
+        store = self._store
         if not self._topology.formed or all(map(self._peers.is_up, self._topology.members)):
             self._counts.clear()
             self._uncounted = []
@@ -58,14 +60,16 @@ class DeadBacklog(NodeProtocol):
                 return due_ms
             self._uncounted, self._sum = [each for each in self._live if store.counts_by_slot(each)[0]], Waiting()
         if self._uncounted:
-            prefix, own = self._uncounted.pop(), self._own_slots()
+            prefix = self._uncounted.pop()
+            own = self._own_slots()
 
             def total(by_slot: Mapping[int, int]) -> int:
                 return sum(compress(by_slot.values(), map(own.__getitem__, by_slot)))
 
             packed, expired = map(total, store.counts_by_slot(prefix))
             stored = counts.unpack(packed)
-            records, value_bytes = stored.records - stored.keys + expired, total(store.expired_bytes(prefix))
+            records = stored.records - stored.keys + expired
+            value_bytes = total(store.expired_bytes(prefix))
             self._sum = Waiting(self._sum.records + records, self._sum.value_bytes + value_bytes)
         if self._uncounted:
             return SOON

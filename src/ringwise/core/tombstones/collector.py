@@ -48,7 +48,9 @@ class TombstoneCollector(NodeProtocol):
         self.rounds = 0
         self.failed = 0  # rounds that ended early
         self.suspended = False  # no round begins
-        self._local, self._fields, self._rng = local, fields, rng
+        self._local = local
+        self._fields = fields
+        self._rng = rng
         self._pace = CollectionPace(shared)
         self._search = DeadRecordSearch(shared, local, fields, purges, reclaimer, self._pace, self._set_timer)
         self.backlog = DeadBacklog(shared, self._search.live_slots)
@@ -94,7 +96,8 @@ class TombstoneCollector(NodeProtocol):
 
     def _step(self) -> float:
         """Lets the search and the round each do a portion of their work. It is the plan of the job."""
-        topology, search = self._topology, self._search
+        topology = self._topology
+        search = self._search
         if not topology.formed or self._peers.me in topology.former or not self._config.collect_after_ms:
             return inf
         if search.found.epoch != topology.epoch:  # The records may have other owners now.
@@ -131,7 +134,9 @@ class TombstoneCollector(NodeProtocol):
     # -- a round
 
     def _begin_round(self) -> None:
-        search, store, away = self._search, self._store, self._search.away
+        search = self._search
+        store = self._store
+        away = self._search.away
         if away or store.failed or store.overloaded or self._shared.keeps_records:
             search.note_postponed(len(search.found.records), away)
             search.forget()

@@ -48,7 +48,9 @@ class LastContacts(NodeProtocol):
             self._timer.after(self._timeout_ms)
 
     def _break_hung_links(self) -> float:
-        peers, now_ms, due_ms = self._peers, self._now.now_ms, inf
+        peers = self._peers
+        now_ms = self._now.now_ms
+        due_ms = inf
         self._dead_ms = {peer: self._dead_ms.get(peer, now_ms) for peer in sorted(peers.dead) if self._links_to(peer)}
         for peer, dead_ms in self._dead_ms.items():
             hung_ms = max(dead_ms, peers.heard_ms.get(peer, dead_ms)) + HUNG_TIMEOUTS * self._timeout_ms
@@ -71,7 +73,8 @@ class LastContacts(NodeProtocol):
 
     def with_any(self, peers: Iterable[NodeId]) -> Contact:
         self.note()
-        run, contacts = self._dots.prefix, [self._by_peer.get(peer, self._at_start) for peer in peers]
+        run = self._dots.prefix
+        contacts = [self._by_peer.get(peer, self._at_start) for peer in peers]
         actors = [each.next_actor for each in contacts if each.next_actor[_RUN] == run]
         return Contact(max(each.stamp for each in contacts), max(actors, default=run))
 

@@ -102,7 +102,8 @@ class LocalTombstones(NodeProtocol):
 
     def _judge(self) -> Callable[[bytes], bool]:
         """Tells whether a record has had no visible value for long enough."""
-        since_ms, lag_ms = self._dead_since_ms, self._now.lag_ms(0)
+        since_ms = self._dead_since_ms
+        lag_ms = self._now.lag_ms(0)
 
         def is_dead(record: bytes) -> bool:
             # hot path
@@ -125,7 +126,8 @@ class LocalTombstones(NodeProtocol):
     ) -> None:
         """Lists the dead records, of about `limit` that are due (`Store.due`). Before that, `on_living` gets the row key and
         the state of each living collection among them."""
-        is_dead, since_ms = self._judge(), self._dead_since_ms
+        is_dead = self._judge()
+        since_ms = self._dead_since_ms
         living: dict[bytes, IndexedCollection] = {}  # by digest. A worker may add to it
 
         def accepts(record: bytes) -> bool:
@@ -160,7 +162,8 @@ class LocalTombstones(NodeProtocol):
         start: int = 0,
     ) -> None:
         """Calls `work` with some positions and with what follows it, each time when their pages are in the cache."""
-        end, members = len(records), []
+        end = len(records)
+        members = []
         for at in compress(count(start), map(itemgetter(2), records[start:])):
             row_key, _, name = records[at]
             if has_pages(record := self._store.find(slot_of_row(row_key), row_key) or b""):
@@ -217,7 +220,9 @@ class LocalTombstones(NodeProtocol):
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
         """For each record that is the same here, and dead by this node's clock. The others have to be looked up."""
         # hot path
-        live, since_ms, known = self._live, self._dead_since_ms, self._store.remains([each[0] for each in records])
+        live = self._live
+        since_ms = self._dead_since_ms
+        known = self._store.remains([each[0] for each in records])
         return [
             remains
             if remains
@@ -231,7 +236,9 @@ class LocalTombstones(NodeProtocol):
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
         # hot path
-        confirmed, live, is_dead = lookup.confirmed, self._live, self._judge()
+        confirmed = lookup.confirmed
+        live = self._live
+        is_dead = self._judge()
         found = self._find([lookup.records[position] for position in positions])
         for position, ((row_key, digest, member), slot, record) in zip(positions, found, strict=True):
             if row_key[:BUCKET_BYTES] not in live:  # flushed: neither the same nor absent
@@ -261,7 +268,8 @@ class LocalTombstones(NodeProtocol):
 
     def end_turn(self) -> None:
         """The turn is in the log: answers the checks whose records are on the disk."""
-        store, waiting = self._store, self._unsynced
+        store = self._store
+        waiting = self._unsynced
         for lookup, _ in reversed(waiting):
             if lookup.log_position >= 0:
                 break
@@ -292,7 +300,8 @@ class LocalTombstones(NodeProtocol):
             return
         cold: list[DeadRecord] = []
         members: dict[bytes, list[bytes]] = {}
-        live, gone = self._live, []
+        live = self._live
+        gone = []
         for (row_key, digest, member), slot, record in self._find(self._drop_remains(records)):
             if row_key[:BUCKET_BYTES] not in live:
                 continue
@@ -327,7 +336,8 @@ class LocalTombstones(NodeProtocol):
                 if needs_conversion(record):
                     self._drop_by_step(slot, row_key, record, names)
                     continue
-                left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
+                left = versions.without_members(record, names)
+                base = record[:DIGEST_BYTES]
                 self._journal.store(slot, row_key, base, left)
             except PageUnreadable:
                 continue  # as if this node had missed the drop
@@ -342,7 +352,9 @@ class LocalTombstones(NodeProtocol):
     def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
         """Drops those that need no read, and returns the others."""
         # hot path
-        known, owners, me = self._remains_of(records), self._topology.owners, self._peers.me
+        known = self._remains_of(records)
+        owners = self._topology.owners
+        me = self._peers.me
         found = {each[0]: remains for each, remains in zip(records, known, strict=True) if remains}
         for remains in found.values():
             self._dots.retire(remains.record)

@@ -57,7 +57,9 @@ class QuiescenceBarrier(NodeProtocol):
     ) -> None:
         """`has_steps`: whether a step with a receipt is under way that had begun by this request id (R19)."""
         super().__init__(shared)
-        self._hints, self._background, self._has_steps = hints, background, has_steps
+        self._hints = hints
+        self._background = background
+        self._has_steps = has_steps
         self._new: dict[Hashable, tuple[Callable[[], None], Sequence[NodeId]]] = {}  # questions of this turn
         self._questions: dict[Hashable, _Question] = {}  # by asker
         self._turn.on(turn_end.QUIESCENCE, self.end_turn)
@@ -73,7 +75,8 @@ class QuiescenceBarrier(NodeProtocol):
     def end_turn(self) -> None:
         """No batch is open: every operation waits for a peer or for the disk."""
         if self._new:
-            new, self._new = self._new, {}
+            new = self._new
+            self._new = {}
             for asker, (then, absent) in new.items():
                 self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then, absent)
         if (
@@ -96,7 +99,8 @@ class QuiescenceBarrier(NodeProtocol):
         if question.generation < GENERATIONS:
             question.generation += 1
             self._timers.due_ms = SOON  # the next generation needs another turn
-            question.last_request, question.last_load = self._peers.last_id, self._loader.last_load
+            question.last_request = self._peers.last_id
+            question.last_load = self._loader.last_load
             return False
         if not self._is_on_disk(question):
             return False

@@ -112,7 +112,10 @@ class Reclaimer(NodeProtocol):
         linearizable: LinearizableKeys,
     ) -> None:
         super().__init__(shared)
-        self._contacts, self._barrier, self._local, self._linearizable = contacts, barrier, local, linearizable
+        self._contacts = contacts
+        self._barrier = barrier
+        self._local = local
+        self._linearizable = linearizable
         self.reclaimed_bytes = 0
         self.failed = 0  # These rounds have ended early. Their records are due again later.
         self._waiting: dict[bytes, Candidate] = {}
@@ -148,7 +151,9 @@ class Reclaimer(NodeProtocol):
         return inf
 
     def _take_waiting(self) -> list[Candidate]:
-        waiting, self._waiting, self._room = self._waiting, {}, ROUND_KEYS_MAX
+        waiting = self._waiting
+        self._waiting = {}
+        self._room = ROUND_KEYS_MAX
         return list(waiting.values())
 
     # -- a round
@@ -262,7 +267,9 @@ class Reclaimer(NodeProtocol):
 
     def _replace_own(self, each: Candidate) -> Row | None:
         """Returns the row for the other copies, if this node's record is still the one that was compared."""
-        slot, row_key, store = each.slot, each.row_key, self._store
+        slot = each.slot
+        row_key = each.row_key
+        store = self._store
         if self._store.find(slot, row_key) is None:  # A record that cannot be loaded stays cold.
             wait(lambda then: self._loader.load(slot, row_key, then, lambda _failure: then()))
         may_write = not (store.failed or store.overloaded or row_key in self._shared.proposals)
@@ -304,7 +311,8 @@ class Reclaimer(NodeProtocol):
 
 def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate]]:
     """Yields the candidates in small groups, each of one incarnation of a bucket (T5)."""
-    frames, shares = defaultdict[bytes, list[Candidate]](list), defaultdict[bytes, float](float)
+    frames = defaultdict[bytes, list[Candidate]](list)
+    shares = defaultdict[bytes, float](float)
     for each in candidates:
         frames[prefix := each.row_key[:BUCKET_BYTES]].append(each)
         shares[prefix] += max(each.weight / FRAME_KEYS, (each.size + len(each.row_key)) / FRAME_BYTES)

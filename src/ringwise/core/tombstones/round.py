@@ -62,7 +62,10 @@ class Round(NodeProtocol):
         self, shared: SharedState, job: Job, local: LocalTombstones, pace: CollectionPace, candidates: Candidates
     ) -> None:
         super().__init__(shared)
-        self._job, self._local, self._pace, self._candidates = job, local, pace, candidates
+        self._job = job
+        self._local = local
+        self._pace = pace
+        self._candidates = candidates
         self._sent_ms = 0.0  # when the phase has begun, or has sent its last frame
         self._unsent: dict[NodeId, int] = {}  # by owner: where the records begin that this phase has still to send
 
@@ -93,7 +96,8 @@ class Round(NodeProtocol):
 
     def _wait_for_quiescence(self) -> int:
         """Returns a stamp when all members have ended what they had under way at that stamp."""
-        me, stamp = self._peers.me, self._clock.issue()
+        me = self._peers.me
+        stamp = self._clock.issue()
         self._sent_ms = self._now.now_ms
         message = Quiesce(self._peers.next_id(), self._candidates.epoch, stamp)
         others = self._job.ask_each(
@@ -163,7 +167,8 @@ class Round(NodeProtocol):
         link = self._peers.links.get(owner)
         if owner != self._peers.me and (link is None or not link.ready()):
             return []
-        start, records = self._unsent[owner], self._candidates.by_owner[owner]
+        start = self._unsent[owner]
+        records = self._candidates.by_owner[owner]
         if start > max(PHASE_KEYS, len(records)) * (self._now.now_ms - began_ms) / PHASE_MS:
             return []
         self._sent_ms = self._now.now_ms

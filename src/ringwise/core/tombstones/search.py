@@ -74,8 +74,12 @@ class DeadRecordSearch(NodeProtocol):
     ) -> None:
         """`on_page` is called after each page."""
         super().__init__(shared)
-        self._local, self._fields, self._purges, self._reclaimer = local, fields, purges, reclaimer
-        self._pace, self._on_page = pace, on_page
+        self._local = local
+        self._fields = fields
+        self._purges = purges
+        self._reclaimer = reclaimer
+        self._pace = pace
+        self._on_page = on_page
         self._members = RemovedMembers(shared)
         self.found = Candidates(0)  # for the next round
         self.taken = Candidates(0)  # by the present round
@@ -107,7 +111,8 @@ class DeadRecordSearch(NodeProtocol):
 
     def note_postponed(self, records: int, members: list[NodeId]) -> None:
         """Notes that so many records have to wait, because of these members. With (0, []), none waits."""
-        self.postponed, self.postponed_for = records, members
+        self.postponed = records
+        self.postponed_for = members
 
     def forget(self) -> None:
         """Forgets what it has found for the next round."""
@@ -138,11 +143,13 @@ class DeadRecordSearch(NodeProtocol):
         if self._is_finding or is_full or is_early:
             return
         self._is_finding = True
-        epoch, is_held_up = self._topology.epoch, bool(self.postponed_for)
+        epoch = self._topology.epoch
+        is_held_up = bool(self.postponed_for)
         limit = PAGE_NAMES if is_held_up else self._pace.portion
         index_waits = self._was_index_last or self._members.is_full or self._now.now_ms < self._next_index_ms
         self._was_index_last = not (self._members.waiting and index_waits)
-        then, on_living = partial(self._add_page, epoch), partial(self._add_collection, epoch)
+        then = partial(self._add_page, epoch)
+        on_living = partial(self._add_collection, epoch)
         if not self._was_index_last:
             self._members.find(limit, partial(self._add_members, epoch))
         elif self.away:
@@ -154,7 +161,8 @@ class DeadRecordSearch(NodeProtocol):
         self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
     ) -> None:
         """Gives the dead records of a page to the reclaimer, because no round can begin."""
-        candidates, since_ms = list[Candidate | None](), self._now.wall_ms - self._config.collect_after_ms
+        candidates = list[Candidate | None]()
+        since_ms = self._now.wall_ms - self._config.collect_after_ms
 
         def found(_page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
             self._reclaimer.add(list(filter(None, candidates)))
@@ -194,8 +202,11 @@ class DeadRecordSearch(NodeProtocol):
         """Ends a page. Each of its `records` comes with its slot."""
         self._is_finding = False
         self._looks_left -= max(looked, self._pace.portion)
-        now_ms, found, before = self._now.now_ms, self.found, len(self.found.records)
-        owners, taken = self._topology.owners, self.taken.records
+        now_ms = self._now.now_ms
+        found = self.found
+        before = len(self.found.records)
+        owners = self._topology.owners
+        taken = self.taken.records
         for slot, record in records if epoch == found.epoch == self._topology.epoch else ():
             self._found_ms = now_ms
             if record not in taken and record not in found.records:
@@ -210,7 +221,8 @@ class DeadRecordSearch(NodeProtocol):
 
     def _own_slots(self) -> bytes:
         """Returns a byte for each slot: 1 if this node is its first owner. Of a slot that moves, nothing is collected (T4)."""
-        topology, me = self._topology, self._peers.me
+        topology = self._topology
+        me = self._peers.me
         if self._first_owned[0] != topology.epoch:
             still = topology.slots_where(lambda replicas: not replicas.moves)
             first = topology.owners.where(lambda owners: owners[0] == me)
@@ -220,6 +232,7 @@ class DeadRecordSearch(NodeProtocol):
     def live_slots(self) -> bytes:
         """Returns a byte for each slot: 1 if this node is its first live owner."""
         if self._first_live[0] != (state := (self._topology.epoch, self.away)):
-            me, is_up = self._peers.me, self._peers.is_up
+            me = self._peers.me
+            is_up = self._peers.is_up
             self._first_live = state, self._topology.serving.where(lambda owners: is_first(owners, me, is_up))
         return self._first_live[1]

@@ -133,7 +133,8 @@ class TrackedKeys(NodeProtocol):
         self._watches += 1
         wanted: defaultdict[NodeId, list[bytes]] = defaultdict(list)
         for key in keys:
-            row_key, owners = bucket.row_key(key), self._owners_up(bucket.slot_of(key))
+            row_key = bucket.row_key(key)
+            owners = self._owners_up(bucket.slot_of(key))
             if (entry := self.entries.get(row_key)) is None:
                 entry = self.entries[row_key] = _Entry(self._watches, (), set())
                 self.items += extra_room_of(row_key)
@@ -231,7 +232,8 @@ class TrackedKeys(NodeProtocol):
                 self._expiries.popitem(last=False)
 
     def _broadcast(self, row_key: bytes, checksums: Collection[bytes]) -> None:
-        bucket, key = _bucket_of(row_key), key_of(row_key)
+        bucket = _bucket_of(row_key)
+        key = key_of(row_key)
         for tracker in self._with_prefixes:
             if key.startswith(tuple(tracker.prefixes)):
                 tracker.invalidate(bucket, key, checksums)
@@ -245,7 +247,8 @@ class TrackedKeys(NodeProtocol):
             self._unsent[tracker] = None
 
     def _send_invalidations(self) -> None:
-        unsent, self._unsent = self._unsent, {}
+        unsent = self._unsent
+        self._unsent = {}
         for tracker in unsent:
             tracker.send()
 
@@ -260,9 +263,14 @@ class TrackedKeys(NodeProtocol):
             self._drop_caches(flushed)  # which also tells the prefixes of a new bucket
 
     def _end_session(self) -> None:
-        confirmations, self._confirmations = self._confirmations, []
+        confirmations = self._confirmations
+        self._confirmations = []
         self._discarded.add(self.entries)
-        self.entries, self._gathered, self._owners, self._unwatched, self.items = OrderedDict(), {}, {}, [], 0
+        self.entries = OrderedDict()
+        self._gathered = {}
+        self._owners = {}
+        self._unwatched = []
+        self.items = 0
         for _, done in confirmations:
             done()
 
@@ -286,7 +294,8 @@ class TrackedKeys(NodeProtocol):
     def _go_on(self) -> float:
         if not self.trackers:
             return inf
-        now_ms, silent_ms = self._now.now_ms, self._now.now_ms - self._timeout_ms
+        now_ms = self._now.now_ms
+        silent_ms = self._now.now_ms - self._timeout_ms
         if self._owners and (
             self._up != self._members_up() or any(each.heard_ms < silent_ms for each in self._owners.values())
         ):
@@ -305,7 +314,8 @@ class TrackedKeys(NodeProtocol):
         return min(self._probe_ms, gathered_ms, *(each.heard_ms + self._timeout_ms for each in self._owners.values()))
 
     def _evict(self) -> None:
-        unwatched, self._unwatched = self._unwatched, []
+        unwatched = self._unwatched
+        self._unwatched = []
         for row_key in filter(self.entries.__contains__, unwatched):
             self._invalidate(row_key)
         for _ in range(max(EVICTED_AT_ONCE, (self.items - self.items_max) // 4)):

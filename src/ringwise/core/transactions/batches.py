@@ -29,7 +29,8 @@ class StepBatch:
     def __init__(self, kind: Hashable | None) -> None:
         self.kind = kind  # of the steps that may join it; None: no further one
         self.members: list[Any] = []
-        self.size, self.began_ms = 0, inf
+        self.size = 0
+        self.began_ms = inf
         self.is_loose = False  # Its members have only come together, so none may wait for the keys of another.
         self.names: list[bytes] = []  # the row keys of the names of their groups
         self.followers: list[Work] | None = []  # None: it has left the line
@@ -45,8 +46,11 @@ class StepBatches:
     """`later` calls its argument after the present work."""
 
     def __init__(self, later: Callable[[Work], None], timers: Timers, now: TurnClock) -> None:
-        self._later, self._timers, self._now = later, timers, now
-        self._delay_ms, self._delays_until_ms = 0.0, -inf
+        self._later = later
+        self._timers = timers
+        self._now = now
+        self._delay_ms = 0.0
+        self._delays_until_ms = -inf
         self.last: dict[bytes, StepBatch] = {}  # by name
         self._gathering: dict[Hashable, StepBatch] = {}  # by likeness
 
@@ -58,7 +62,8 @@ class StepBatches:
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
         batch = next((each for each in ahead if each.takes(kind, size)), None)
         if not ahead and (beside := self._gathering.get(likeness)) and beside.takes(kind, size):
-            batch, beside.is_loose = beside, True
+            batch = beside
+            beside.is_loose = True
         batch = batch or StepBatch(kind)
         batch.members.append(member)
         batch.size += size
@@ -80,7 +85,8 @@ class StepBatches:
         return batch
 
     def leave(self, batch: StepBatch) -> None:
-        followers, batch.followers = batch.followers, None
+        followers = batch.followers
+        batch.followers = None
         for name in batch.names:
             if self.last.get(name) is batch:
                 del self.last[name]

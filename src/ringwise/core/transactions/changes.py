@@ -40,7 +40,8 @@ class Group(Struct, eq=False):
 def store_changes(shared: SharedState, writer: Writer, changes: Sequence[Change]) -> None:
     """Stores committed changes at W owners, and waits for that. Raises a Failure unless all are stored."""
     # hot path
-    find, loader = shared.store.find, shared.loader
+    find = shared.store.find
+    loader = shared.loader
     all_ended = Future()
     writer.expect(len(changes), all_ended.set)
     for at, each in enumerate(changes):
@@ -61,8 +62,10 @@ class UsedSet:
     """The groups of a run, by whether they need a lock. Its methods may pause, and raise PageUnreadable."""
 
     def __init__(self, copies: OwnCopies, level: Level, keys: LeasedKeys, writer: Writer) -> None:
-        self._copies, self._level = copies, level
-        self._keys, self._writer = keys, writer
+        self._copies = copies
+        self._level = level
+        self._keys = keys
+        self._writer = writer
         self.to_lock: dict[bytes, Group] = {}  # The key is the name of the group.
         self.to_check: list[Group] = []
         self.expiry_ms = NEVER  # This is the first expiry of what the run has found alive.
@@ -71,7 +74,9 @@ class UsedSet:
     def gather(self, intent_row: Row, keeps_changes: bool) -> None:
         """A key that has expired needs a ballot even if it was only read, since a late holder may have extended it."""
         # hot path
-        copies, bucket, groups = self._copies, self._copies.bucket, dict[bytes, Group]()
+        copies = self._copies
+        bucket = self._copies.bucket
+        groups = dict[bytes, Group]()
         for key, draft in paced(copies.drafts.items(), KEYS_AT_ONCE):
             slot, row_key, record = copies.rows[key]
             if (group := groups.get(name := bucket.group_of(key))) is None:
@@ -108,7 +113,8 @@ class UsedSet:
         # hot path
         if (life := lifetime(record)) is FOR_EVER or is_linearizable(record):
             return False
-        first_ms, wall_ms = first_expiry_ms(life), self._copies.wall_ms
+        first_ms = first_expiry_ms(life)
+        wall_ms = self._copies.wall_ms
         if wall_ms < (next_ms := first_ms if first_ms > wall_ms else life.ends_ms) < self.expiry_ms:
             self.expiry_ms = next_ms
         return first_ms <= wall_ms

@@ -18,7 +18,8 @@ class ContendedGroups:
     """As this node has seen them."""
 
     def __init__(self, now: TurnClock) -> None:
-        self._now, self._last_ms = now, -inf
+        self._now = now
+        self._last_ms = -inf
         self._until_ms: dict[tuple[int, bytes], float] = {}  # by bucket and name
 
     def note(self, bucket: Bucket, names: Iterable[bytes]) -> None:

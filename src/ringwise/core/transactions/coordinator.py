@@ -106,7 +106,10 @@ class Transactions(NodeProtocol):
         after_turn: Callable[[Work], None],
     ) -> None:
         super().__init__(shared)
-        self.routes, self.participant, self.requests, self.locking = routes, participant, requests, locking
+        self.routes = routes
+        self.participant = participant
+        self.requests = requests
+        self.locking = locking
         self._forming = forming
         self.repeated = 0  # So many attempts have failed, and were followed by another one.
         self.batches = StepBatches(after_turn, self._timers, self._now)
@@ -140,8 +143,12 @@ class Attempt:
     def __init__(
         self, shared: SharedState, transactions: Transactions, bucket: Bucket, level: Level, lessons: Lessons
     ) -> None:
-        self._shared, self._transactions, self._bucket = shared, transactions, bucket
-        self.level, self._lessons, self._me = level, lessons, shared.peers.me
+        self._shared = shared
+        self._transactions = transactions
+        self._bucket = bucket
+        self.level = level
+        self._lessons = lessons
+        self._me = shared.peers.me
         self.name = self._decision = transactions.new_name()
         self._contacts = Contacts(shared, transactions.requests, self.name)
         self._prepared: Reports = {}
@@ -154,10 +161,13 @@ class Attempt:
         return self._transactions.locking.lock(self.name, self._bucket, self._lessons.locks)
 
     def begin_run(self) -> FetchedCopies:
-        bucket, lessons, wall_ms = self._bucket, self._lessons, self._shared.now.wall_ms + self._lessons.lead_ms
+        bucket = self._bucket
+        lessons = self._lessons
+        wall_ms = self._shared.now.wall_ms + self._lessons.lead_ms
         repairs = lessons.locks.is_strict
         self.terms = Terms(bucket.prefix, self.level.name.encode(), lessons.voters, repairs, lessons.lead_ms, wall_ms)
-        self.terms.tells_checksums, self.terms.marks = lessons.needs_checksums, sorted(lessons.marks)
+        self.terms.tells_checksums = lessons.needs_checksums
+        self.terms.marks = sorted(lessons.marks)
         self._holders = Holders(self._shared, bucket, self.level, lessons.holders, lessons.keys)
         self.holder_of = self._holders.of
         return FetchedCopies(self._shared, bucket, wall_ms)
@@ -202,9 +212,11 @@ class Attempt:
             has_choice = self.has_lock and len(written) > 1
             awaited = [*filter(written.__contains__, self._awaited_holders() if has_choice else ())] or written
             decider = self._me if self._me in awaited else next(iter(awaited))
-            self._decision, orders[decider].decides = self._decision_beside(written[decider]), placement is None
+            self._decision = self._decision_beside(written[decider])
+            orders[decider].decides = placement is None
         for holder, order in orders.items():
-            order.decision, order.placement = b"" if written is None else self._decision, placement
+            order.decision = b"" if written is None else self._decision
+            order.placement = placement
             is_last = holder not in first or (len(first) == 1 and not self.terms.lead_ms)
             order.kind = CHECK if is_last else LOCK if holder in (written or ()) else RUN
         reports = self.ask(first) if placement is None else self._ask_after_promise(first, placement)
@@ -212,7 +224,9 @@ class Attempt:
         if locked_ms < self.terms.wall_ms and self.terms.lead_ms:
             wait(partial(self._shared.peers.timers.after, min(self.terms.lead_ms, self.terms.wall_ms - locked_ms)))
         for order in first.values():
-            order.kind, order.keys, order.items = CHECK, [], []
+            order.kind = CHECK
+            order.keys = []
+            order.items = []
         unchecked = {
             holder: order for holder, order in orders.items() if not (holder in first and reports[holder].is_checked)
         }
@@ -231,7 +245,8 @@ class Attempt:
         return [*filter(None, map(self._holders.by_slot.get, slots))]
 
     def _ask_after_promise(self, orders: Orders, placement: Placement) -> Reports:
-        holder, self._placement = self.holder_of(placement.key), placement
+        holder = self.holder_of(placement.key)
+        self._placement = placement
         promised = self.ask({holder: structs.replace(orders[holder], kind=PROMISE)})[holder]
         reports = self.ask(orders | {holder: structs.replace(orders[holder], keys=[], items=[])})
         reports[holder].replies = promised.replies
@@ -239,7 +254,8 @@ class Attempt:
 
     def _decision_beside(self, key: bytes) -> bytes:
         """With the owners of a written key, the decision needs no further node."""
-        owner_set, slot_of = self._shared.topology.owner_set, self._bucket.slot_of
+        owner_set = self._shared.topology.owner_set
+        slot_of = self._bucket.slot_of
         wanted = owner_set[slot_of(key)]
         for number in range(SLOT_TRIES):
             if owner_set[slot_of(decision := b"%b%x" % (self.name, number))] == wanted:
@@ -265,7 +281,8 @@ class Attempt:
         """Takes a part that it has stored out of `changed`. Returns False if a placement may be on too few owners."""
         is_synced = any(each.is_synced for each in changed.values())
         decider = next((holder for holder, each in changed.items() if each.can_decide), None)
-        self._last_word, is_unknown = None, False
+        self._last_word = None
+        is_unknown = False
         if self._placement is not None:
             is_unknown = not self._succeeds(self.holder_of(self._placement.key), PLACE)
         elif decider is not None and changed[decider].is_synced == is_synced:
@@ -283,9 +300,12 @@ class Attempt:
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
         """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
-        run, bucket, key = self._transactions.routes.run, self._bucket, self._decision
+        run = self._transactions.routes.run
+        bucket = self._bucket
+        key = self._decision
         row_key = self.terms.prefix + bucket.row_key(key)[BUCKET_BYTES:]  # The bucket may have been flushed since.
-        intent, commits = Intent(bucket.slot_of(key), row_key, is_synced, self._placement), None
+        intent = Intent(bucket.slot_of(key), row_key, is_synced, self._placement)
+        commits = None
         if not is_unknown:
             try:
                 commits = decide(run, bucket, intent, commits=True)
@@ -339,7 +359,8 @@ class Attempt:
         return outcomes
 
     def _send(self, holder: NodeId, order: Order) -> Future:
-        reply, is_first = Future(), holder not in self._contacts.nodes and holder not in self._prepared
+        reply = Future()
+        is_first = holder not in self._contacts.nodes and holder not in self._prepared
         order.terms = self.terms if is_first else None
         if self._shared.peers.is_up(holder):
             request = PartRequest(0, 0, ORDER, b"", bucket=self._bucket.number, commands=msgpack.encode(order))
@@ -355,7 +376,8 @@ class Attempt:
             if (report := decode_report(reply.data)).has_ended:
                 self._contacts.nodes.discard(holder)
             return report
-        refusal, voters = decode_refusal(reply.data), self._lessons.voters
+        refusal = decode_refusal(reply.data)
+        voters = self._lessons.voters
         voters.update({node: max(count, voters.get(node, 0)) for node, count in refusal.avoided.items()})
         if refusal.kind in _REBUILT:
             return _REBUILT[refusal.kind](refusal.text, refusal.cause)

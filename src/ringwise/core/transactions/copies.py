@@ -36,21 +36,29 @@ class OwnCopies(Drafts):
         repair: Callable[[list[bytes]], None],
     ) -> None:
         super().__init__(bucket, terms.wall_ms, terms.wall_ms)
-        self._shared, self._keys, self._repair, self._repairs_all = shared, keys, repair, terms.repairs
+        self._shared = shared
+        self._keys = keys
+        self._repair = repair
+        self._repairs_all = terms.repairs
         self.rows: dict[bytes, tuple[int, bytes, bytes]] = {}  # Each key has its slot, its row key and its record.
         self.drafts: dict[bytes, Draft] = {}
         self.marks_all = level_named(terms.level).linearizable  # The changed keys become linearizable.
-        self.marks_some, self._to_mark = False, {*terms.marks}
+        self.marks_some = False
+        self._to_mark = {*terms.marks}
         self.inquiries = keys.inquiries
         self._lag = stamp_at(shared.config.update_lag_ms)
 
     def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
         """Waits for many keys together. It leaves the rest on the disk when it has loaded so many bytes."""
         # hot path
-        bucket, find, rows, left = self.bucket, self._shared.store.find, self.rows, []
+        bucket = self.bucket
+        find = self._shared.store.find
+        rows = self.rows
+        left = []
         for key in keys:
             if key not in rows:
-                slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
+                slot = bucket.slot_of(key)
+                row_key = bucket.heads[len(key)] + key
                 if (
                     self._repairs_all
                     or (record := find(slot, row_key)) is None
@@ -61,12 +69,15 @@ class OwnCopies(Drafts):
                     rows[key] = slot, row_key, record
         at_once = FIRST_AT_ONCE
         while left and bytes_max > 0:
-            some, left, at_once = left[:at_once], left[at_once:], min(2 * at_once, KEYS_AT_ONCE)
+            some = left[:at_once]
+            left = left[at_once:]
+            at_once = min(2 * at_once, KEYS_AT_ONCE)
             bytes_max -= self._load(some)
 
     def _load(self, keys: list[bytes]) -> int:
         """Returns the size of their records. Only an agreed step may convert a record (R7)."""
-        rows, loader = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys], self._shared.loader
+        rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
+        loader = self._shared.loader
         if self._repairs_all or any(map(needs_conversion, records := loader.records_of(rows))):
             self._repair(keys)
             records = loader.records_of(rows)
@@ -98,7 +109,8 @@ class OwnCopies(Drafts):
                 self.fetch((key,))
             except Failure as failure:  # It must not become the reply to one command.
                 raise Aborted(failure) from None
-        shared, (_, row_key, record) = self._shared, self.rows[key]
+        shared = self._shared
+        (_, row_key, record) = self.rows[key]
         draft = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
         draft.is_unbounded = True
         has_mark = record and is_linearizable(record)
@@ -123,7 +135,8 @@ class FetchedCopies(Drafts):
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if (draft := self._drafts.get(key)) is None:
-            record, shared = self.records[key], self._shared
+            record = self.records[key]
+            shared = self._shared
             assert record is not None, "only its holder can use the key"
             draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
         return draft

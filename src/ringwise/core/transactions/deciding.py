@@ -33,8 +33,11 @@ class Decision:
     """Its `group` has to be the first one of the part."""
 
     def __init__(self, tools: Tools, voting: PartVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:
-        shared, slot, row_key = tools.shared, bucket.slot_of(key), bucket.row_key(key)
-        self._tools, self._voting = tools, voting
+        shared = tools.shared
+        slot = bucket.slot_of(key)
+        row_key = bucket.row_key(key)
+        self._tools = tools
+        self._voting = voting
         decide(draft := Draft(b"", shared.now.wall_ms, shared.now.wall_ms, shared.dots, shared.clock, bucket), True)
         if bucket.rules.evicts:  # S7: a linearizable key is never evicted.
             mark(draft)
@@ -45,7 +48,9 @@ class Decision:
 
     def commit(self) -> None:
         """Waits until the commit is chosen. After a Failure, its outcome is unknown."""
-        acceptor, change, frame = self._tools.keys.acceptor, self._change, self._voting.frames[0]
+        acceptor = self._tools.keys.acceptor
+        change = self._change
+        frame = self._voting.frames[0]
         self._voting.check_topology()
         if not acceptor.has_promised(change.row_key, frame.grip.ballot):
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
@@ -68,7 +73,9 @@ class Decision:
 
         If the voter is slow, the third owner is asked. It gets only the decision, since it may not own the other keys.
         """
-        shared, keys, decision = self._tools.shared, self._tools.keys, self._change
+        shared = self._tools.shared
+        keys = self._tools.keys
+        decision = self._change
         epoch = shared.topology.epoch
         columns = [*zip(*[each.row for each in along], strict=True)]
         patience_ms = min(MS_A_KEY * len(keys.reservations.names), shared.config.request_timeout_ms / 4)

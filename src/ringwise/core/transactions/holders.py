@@ -22,8 +22,12 @@ class Holders:
     def __init__(
         self, shared: SharedState, bucket: Bucket, level: Level, avoided: dict[NodeId, int], named: Iterable[bytes]
     ) -> None:
-        self._topology, self._peers, self._bucket = shared.topology, shared.peers, bucket
-        self._level, self._avoided, self._named = level, avoided, named
+        self._topology = shared.topology
+        self._peers = shared.peers
+        self._bucket = bucket
+        self._level = level
+        self._avoided = avoided
+        self._named = named
         self._has_events = bucket.has_events
         self.by_slot: dict[int, NodeId] = {}
         self._by_owners: dict[tuple[NodeId, ...], NodeId] = {}
@@ -39,7 +43,9 @@ class Holders:
     def _choose(self, slot: int) -> NodeId:
         """With key events it is the first owner (R13). Only a holder in this data centre has a majority of its voters here,
         which the steps at local levels meet (R12)."""
-        topology, me, avoided = self._topology, self._peers.me, self._avoided
+        topology = self._topology
+        me = self._peers.me
+        avoided = self._avoided
         possible = topology.local[slot] if self._level.read_scope == EACH else topology.serving[slot]
         if me in possible and not (self._has_events or me in avoided):
             return me

@@ -42,8 +42,11 @@ class Listing:
     """One pattern of a transaction. It outlasts an attempt, so that the next one need not scan. The caller has to `end` it."""
 
     def __init__(self, shared: SharedState, bucket: Bucket, contacts: Contacts, pattern: bytes) -> None:
-        topology, self._peers, self._bucket = shared.topology, shared.peers, bucket
-        self._contacts, self._round = contacts, WatchRound(pattern, topology.epoch, 0)
+        topology = shared.topology
+        self._peers = shared.peers
+        self._bucket = bucket
+        self._contacts = contacts
+        self._round = WatchRound(pattern, topology.epoch, 0)
         self._sets = [topology.sets[each] for each in {*map(topology.owner_set.__getitem__, bucket.slots)}]
         self._watchers = sorted(topology.members)
         self.scanned: set[bytes] = set()
@@ -74,13 +77,15 @@ class Watcher(NodeProtocol):
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor, requests: PartRequests) -> None:
         super().__init__(shared)
-        self._acceptor, self._phantoms = acceptor, acceptor.phantoms
+        self._acceptor = acceptor
+        self._phantoms = acceptor.phantoms
         self._timer = self._timers.add(self._drop_silent)
         requests.servers[WATCH] = self._serve
         requests.hearers.append(self._hear)
 
     def _serve(self, request: PartRequest, reply: Reply) -> None:
-        asked, now_ms = msgpack.decode(request.commands, type=WatchRound), self._now.now_ms
+        asked = msgpack.decode(request.commands, type=WatchRound)
+        now_ms = self._now.now_ms
         if (bucket := self._buckets.get(request.bucket)) is None:
             reply(Flushed())
             return

@@ -98,9 +98,11 @@ class LockManager(NodeProtocol):
 
     def __init__(self, shared: SharedState, updates: Updates, reservations: Reservations) -> None:
         super().__init__(shared)
-        self._updates, self._reservations = updates, reservations
+        self._updates = updates
+        self._reservations = reservations
         self.entries: dict[bytes, _Entry] = {}
-        self._queues, self._arrivals = _Queues(), count()
+        self._queues = _Queues()
+        self._arrivals = count()
         self._active: set[_Entry] = set()  # These have a request to answer, or are neither blocked nor held.
         self._check_ms = CHECK_SHARE * self._config.request_timeout_ms
         self._deadlines = self._timers.watch(self.entries, self._check_ms, self._check)
@@ -119,7 +121,9 @@ class LockManager(NodeProtocol):
 
     def take(self, coordinator: NodeId, request: TakeLock, tell: Callable[[LockStands], None]) -> None:
         """Each request is answered in this turn. A lock that has to wait is told again when it is held."""
-        decision, lock, now_ms = request.decision, request.lock, self._now.now_ms
+        decision = request.decision
+        lock = request.lock
+        now_ms = self._now.now_ms
         if (entry := self.entries.get(decision)) is None:
             if lock is None:  # It has lapsed, so its coordinator need not wait.
                 tell(LockStands(request.id, decision, is_queued=False))
@@ -200,7 +204,8 @@ class LockManager(NodeProtocol):
         return not (entry.with_steps or entry.reserved) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms
 
     def _check(self, entry: _Entry) -> float:
-        now_ms, lock = self._now.now_ms, self._locked.locks.get(entry.decision)
+        now_ms = self._now.now_ms
+        lock = self._locked.locks.get(entry.decision)
         lapses_ms = min(entry.heard_ms + self._timeout_ms, entry.enforced_ms + LIFE_TIMEOUTS * self._timeout_ms)
         if now_ms >= lapses_ms:
             self.end(entry.decision)

@@ -98,7 +98,8 @@ class Locking(NodeProtocol):
 
     def delay_sets(self, slot: int, group: bytes) -> Work:
         """Makes the plain SETs of a group wait for its holder (R12), until the result is called. It awaits no answer."""
-        name, end_busy = decision_key(self._dots.prefix, self._clock.issue(), 0), self._long_steps.keep_busy(slot)
+        name = decision_key(self._dots.prefix, self._clock.issue(), 0)
+        end_busy = self._long_steps.keep_busy(slot)
         owners = [*filter(self._may_wait_for, self._topology.serving[slot])]
         self.leases[name] = _Lease(name, self._now.now_ms, owners)
         self._deadlines.note_new()
@@ -132,7 +133,8 @@ class Locking(NodeProtocol):
         first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))
         for group, is_exclusive in paced_if_many(wanted.groups.items()):
-            name, owners = lock_name(bucket.row_key(group)), self._topology.serving[bucket.slot_of(group)]
+            name = lock_name(bucket.row_key(group))
+            owners = self._topology.serving[bucket.slot_of(group)]
             asked = (first, *owners) if wanted.conflicts else (first,)
             for lock in map(locks.__getitem__, asked):
                 lock.names.add(name)
@@ -155,7 +157,8 @@ class Locking(NodeProtocol):
         lease = self.leases.get(reply.decision)
         if lease is not None and lease.granted is not None and owner == lease.owners[-1]:
             if reply.is_queued:
-                lease.answer_ms, lease.has_queued = inf, True
+                lease.answer_ms = inf
+                lease.has_queued = True
             else:
                 lease.granted.set(True)
 

@@ -86,7 +86,8 @@ class Refusal(Struct, array_like=True):
     cause: int = 0
 
 
-decode_order, decode_report = msgpack.Decoder(Order).decode, msgpack.Decoder(Report).decode
+decode_order = msgpack.Decoder(Order).decode
+decode_report = msgpack.Decoder(Report).decode
 decode_refusal = msgpack.Decoder(Refusal).decode
 
 

@@ -78,8 +78,14 @@ class Part:
         bucket: Bucket,
         terms: Terms,
     ) -> None:
-        self._tools, self._shared, self._attempt, self.bucket, self.terms = tools, tools.shared, attempt, bucket, terms
-        self._events, self.since_ms, self._fetched_bytes = events, tools.shared.now.now_ms, 0
+        self._tools = tools
+        self._shared = tools.shared
+        self._attempt = attempt
+        self.bucket = bucket
+        self.terms = terms
+        self._events = events
+        self.since_ms = tools.shared.now.now_ms
+        self._fetched_bytes = 0
         self.copies = OwnCopies(tools.shared, tools.keys, bucket, terms, partial(repair, tools, bucket, terms))
         self.runner = runner_for(self.copies)
         if bucket.has_events:
@@ -89,7 +95,8 @@ class Part:
     def serve(self, order: Order) -> Report:
         """Raises a Failure."""
         # hot path
-        report, at_length = Report(), self._shared.slices.run
+        report = Report()
+        at_length = self._shared.slices.run
         try:
             if order.kind == FETCH:
                 report.copies = at_length(self._fetch, order.keys)
@@ -124,12 +131,16 @@ class Part:
         for key in filter(self.copies.rows.__contains__, paced_if_many(keys)):
             size = size_of(record := self.copies.rows[key][2])
             if size <= min(SENT_WHOLE_MAX, FETCHED_BYTES_MAX - self._fetched_bytes) and not is_linearizable(record):
-                copies[key], self._fetched_bytes = encoded(record), self._fetched_bytes + size
+                copies[key] = encoded(record)
+                self._fetched_bytes = self._fetched_bytes + size
         return copies
 
     def _run(self, order: Order) -> list[bytes]:
         # hot path
-        copies, runner, replies, room = self.copies, self.runner, [], REPLIES_BYTES_MAX
+        copies = self.copies
+        runner = self.runner
+        replies = []
+        room = REPLIES_BYTES_MAX
         if self._voting is not None:
             raise Busy(ABORTED)
         copies.fetch(paced_if_many(order.keys))
@@ -143,7 +154,9 @@ class Part:
         return replies
 
     def _end_run(self, order: Order) -> PartVoting:
-        bucket, level, key = self.bucket, self._level(), order.decision or self._attempt
+        bucket = self.bucket
+        level = self._level()
+        key = order.decision or self._attempt
         self.intent = Intent(bucket.slot_of(key), bucket.row_key(key), level.synced, order.placement)
         self._writer = Writer(self._tools.keys.chosen, self._shared.now.now_ms)
         self._used = UsedSet(self.copies, level, self._tools.keys, self._writer)
@@ -158,7 +171,8 @@ class Part:
 
     def _level(self) -> Level:
         """V10: a key that becomes linearizable may have writes that only one data centre knows."""
-        level, topology = level_named(self.terms.level), self._shared.topology
+        level = level_named(self.terms.level)
+        topology = self._shared.topology
         owners = len(topology.owners[self.bucket.slots[0]])
         if self.copies.marks_some and topology.spans_datacenters and self.bucket.level is not LINEARIZABLE:
             return (
@@ -172,7 +186,8 @@ class Part:
 
     def _prepare(self, voting: PartVoting, order: Order, report: Report) -> None:
         # hot path
-        used, to_lock = self._used, []
+        used = self._used
+        to_lock = []
         if self.bucket.has_events and self._announcement is None:
             raise Busy(ABORTED)
         if order.kind == PROMISE and order.placement is not None:
@@ -204,7 +219,8 @@ class Part:
 
     def _admit(self, changes: list[Change]) -> bool:
         """Returns whether there are any. After the decision, it would be too late to refuse their writes."""
-        keys, refusals = self._tools.keys, list[Failure]()
+        keys = self._tools.keys
+        refusals = list[Failure]()
         if not changes:
             return False
         if keys.pause.is_on:
@@ -225,7 +241,8 @@ class Part:
     # -- the second phase
 
     def _place(self) -> None:
-        placing, is_stored = self._placing, False
+        placing = self._placing
+        is_stored = False
         if placing is None:
             raise Busy(ABORTED)
         try:
@@ -248,7 +265,10 @@ class Part:
 
     def step_aside(self) -> None:
         """Lets go of the groups that another node needs to find the decision."""
-        decision, placing, self._decision, self._placing = self._decision, self._placing, None, None
+        decision = self._decision
+        placing = self._placing
+        self._decision = None
+        self._placing = None
         if decision is not None and self._voting is not None and self._voting.frames:
             decision.hand_over()
         if placing is not None:

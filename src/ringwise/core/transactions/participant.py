@@ -42,7 +42,10 @@ class Participant(NodeProtocol):
         self, tools: Tools, routes: Routes, events: KeyEvents, runner_for: Callable[[Drafts], ItemRunner]
     ) -> None:
         super().__init__(tools.shared)
-        self._tools, self._routes, self._events, self._runner_for = tools, routes, events, runner_for
+        self._tools = tools
+        self._routes = routes
+        self._events = events
+        self._runner_for = runner_for
         self.leases: dict[bytes, _Lease] = {}  # The key names the attempt, and the oldest come first.
         self._last_begun: dict[NodeId, tuple[Link, int]] = {}
         self._renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
@@ -65,7 +68,8 @@ class Participant(NodeProtocol):
         self.leases.pop(attempt, None)
 
     def take_order(self, link: Link, request: PartRequest) -> None:
-        order, bucket = decode_order(request.commands), self._buckets.get(request.bucket)
+        order = decode_order(request.commands)
+        bucket = self._buckets.get(request.bucket)
         if request.decision not in self.leases and order.terms is not None and self._is_new(link, request.id):
             if bucket is None or bucket.prefix != order.terms.prefix:
                 self._refuse(link, request.id, Busy(ABORTED), {})
@@ -124,7 +128,8 @@ class Participant(NodeProtocol):
                 self._deadlines.wake()
 
     def _check(self, lease: _Lease) -> float:
-        now_ms, silent_ms = self._now.now_ms, lease.heard_ms + self._timeout_ms
+        now_ms = self._now.now_ms
+        silent_ms = lease.heard_ms + self._timeout_ms
         if now_ms >= self._next_renewal_ms:
             self._renew_all()
         if now_ms >= silent_ms and not lease.is_working:
@@ -141,7 +146,10 @@ class Participant(NodeProtocol):
 
     def _conclude(self, lease: _Lease) -> None:
         """Without a word of its coordinator, it proposes an abort, and then does as the decision says."""
-        part, commits, lease.is_working, lease.link = lease.part, lease.commits, True, None
+        part = lease.part
+        commits = lease.commits
+        lease.is_working = True
+        lease.link = None
         try:
             if commits is None and part.has_changes and part.intent is not None:
                 part.step_aside()

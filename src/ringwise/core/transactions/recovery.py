@@ -58,7 +58,8 @@ def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
 
 def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> bool:
     """Resolves the intent for a client that waits. The second try is at once, because an owner may just have died."""
-    began_ms, has_failed = shared.now.now_ms, False
+    began_ms = shared.now.now_ms
+    has_failed = False
     while True:
         try:
             return resolve(run, bucket, intent)

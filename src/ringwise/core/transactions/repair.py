@@ -51,7 +51,8 @@ class _Here(Then):
 
 def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> None:
     """Waits on a fiber, and may raise a Failure."""
-    level, groups = level_named(terms.level), dict[bytes, Group]()
+    level = level_named(terms.level)
+    groups = dict[bytes, Group]()
     rows = [(bucket.slot_of(key), bucket.row_key(key)) for key in keys]
     for key, (slot, row_key), record in zip(keys, rows, tools.shared.loader.records_of(rows), strict=True):
         name = bucket.row_key(bucket.group_of(key))

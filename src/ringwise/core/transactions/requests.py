@@ -94,7 +94,10 @@ class Contacts:
     """The nodes that hold something under one name. The caller has to `end` it."""
 
     def __init__(self, shared: SharedState, requests: PartRequests, name: bytes) -> None:
-        self._shared, self._peers, self._requests, self._name = shared, shared.peers, requests, name
+        self._shared = shared
+        self._peers = shared.peers
+        self._requests = requests
+        self._name = name
         self.since_ms = self._alive_ms = shared.now.now_ms
         self.nodes: set[NodeId] = set()
         self.given_up: set[NodeId] = set()  # Their leases are not renewed, so they let go by themselves.
@@ -128,7 +131,8 @@ class Contacts:
             asked.then(reply)
 
     def keep_alive(self) -> float:
-        shared, renewal_ms = self._shared, RENEWAL_SHARE * self._shared.config.request_timeout_ms
+        shared = self._shared
+        renewal_ms = RENEWAL_SHARE * self._shared.config.request_timeout_ms
         if shared.now.now_ms >= self._alive_ms + renewal_ms:
             self._alive_ms = shared.now.now_ms
             for node in sorted(self.nodes - self.given_up):

@@ -46,7 +46,8 @@ class Grip:
 class Voter(NodeProtocol):
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
         super().__init__(shared)
-        self._acceptor, self._reservations = acceptor, acceptor.reservations
+        self._acceptor = acceptor
+        self._reservations = acceptor.reservations
         self._loading: set[bytes] = set()  # These ballots have requests that wait for the disk, and are still wanted.
         self.grips: dict[bytes, Grip] = {}  # Other nodes hold these. The key is the ballot.
         self._deadlines = self._timers.watch(self.grips, self._config.request_timeout_ms, self._check)
@@ -60,7 +61,9 @@ class Voter(NodeProtocol):
         if not self._acceptor.is_loaded:
             wait(self._acceptor.when_loaded)
         records = self._loader.records_of([(group.slot, row_key) for group in groups for row_key in group.row_keys])
-        checksums, end, unfit = [record[CHECKSUM] for record in records], 0, []
+        checksums = [record[CHECKSUM] for record in records]
+        end = 0
+        unfit = []
         taken = vote.groups if (vote := self._acceptor.joint.by_ballot.get(ballot)) else ()
         for at, group in enumerate(groups):
             start, end = end, end + len(group.row_keys)
@@ -83,7 +86,8 @@ class Voter(NodeProtocol):
     def take(self, grip: Grip, groups: list[BulkGroup]) -> None:
         """The groups must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision."""
         # hot path
-        acceptor, is_near = self._acceptor, grip.peer not in self._topology.distant
+        acceptor = self._acceptor
+        is_near = grip.peer not in self._topology.distant
         grip.names.update({each.name: None for each in groups if each.intent is not None})
         for each in groups:
             if each.intent == b"" and not acceptor.is_open(each.name):
@@ -101,7 +105,8 @@ class Voter(NodeProtocol):
 
     def let_go(self, grip: Grip | None, message: UnlockGroups) -> None:
         # hot path
-        acceptor, names = self._acceptor, message.names
+        acceptor = self._acceptor
+        names = message.names
         if (vote := acceptor.joint.by_ballot.get(message.ballot)) and not vote.groups.keys().isdisjoint(names):
             if message.is_settled and vote.is_accepted:
                 acceptor.settle_all(vote, message.may_lack)
@@ -117,7 +122,8 @@ class Voter(NodeProtocol):
 
     def _settle(self, name: bytes, message: UnlockGroups) -> None:
         """A mere promise is withdrawn, since no majority may have seen that nothing earlier is pending."""
-        acceptor, ballot = self._acceptor, message.ballot
+        acceptor = self._acceptor
+        ballot = message.ballot
         if (votes := acceptor.votes_on(name)) is not None and votes.asked == ballot:
             if not message.may_lack:
                 self._pending_groups.pop(name, None)
@@ -159,7 +165,9 @@ class Voter(NodeProtocol):
 
     def _vote(self, holder: NodeId, message: LockGroups, only_reads: bool) -> StepVote:
         # hot path
-        acceptor, ballot, groups = self._acceptor, message.ballot, message.groups
+        acceptor = self._acceptor
+        ballot = message.ballot
+        groups = message.groups
         unfit = self.unfit(groups, ballot)
         if self._store.failed and not only_reads:
             return StepVote(message.id, messages.NOT_WRITING)

@@ -59,9 +59,16 @@ class PartVoting:
     """Its methods wait, and raise a Failure if the transaction cannot commit. The caller has to `end` it."""
 
     def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
-        self._tools, self._shared, self._acceptor, self._voter = tools, tools.shared, tools.keys.acceptor, tools.voter
-        self._attempt, self._terms, self.level, self._inquiries = attempt, terms, level, inquiries
-        self._epoch, self._keys = tools.shared.topology.epoch, 0
+        self._tools = tools
+        self._shared = tools.shared
+        self._acceptor = tools.keys.acceptor
+        self._voter = tools.voter
+        self._attempt = attempt
+        self._terms = terms
+        self.level = level
+        self._inquiries = inquiries
+        self._epoch = tools.shared.topology.epoch
+        self._keys = 0
         self._voters: dict[int, tuple[NodeId, ...]] = {}  # The key is the number of a set of owners.
         self._slots: set[int] = set()
         self.frames: list[Frame] = []  # These have promises.
@@ -84,7 +91,8 @@ class PartVoting:
         if topology.epoch != self._epoch:
             if any(topology.changed[slot] > self._epoch for slot in self._slots):
                 raise Busy(ABORTED)
-            self._epoch, self._voters = topology.epoch, {}
+            self._epoch = topology.epoch
+            self._voters = {}
 
     # -- the phases
 
@@ -120,7 +128,8 @@ class PartVoting:
 
     def differing(self, groups: list[Group]) -> list[Group]:
         """Returns those that a check would refuse."""
-        found, self._keys = list[Group](), len(groups)
+        found = list[Group]()
+        self._keys = len(groups)
         for frames in self._in_frames(groups):
             for frame, unfit in zip(frames, self._ask(frames, with_intents=False), strict=True):
                 positions = {*self._voter.unfit(frame.sent, NO_BALLOT)}.union(*unfit.values())
@@ -130,7 +139,10 @@ class PartVoting:
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
         """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then."""
         # hot path
-        shared, frames, keys, size = self._shared, dict[tuple[NodeId, ...], Frame](), 0, 0
+        shared = self._shared
+        frames = dict[tuple[NodeId, ...], Frame]()
+        keys = 0
+        size = 0
         self._slots.update([each.sent.slot for each in groups])
         if not self._acceptor.is_loaded:
             wait(self._acceptor.when_loaded)
@@ -139,7 +151,9 @@ class PartVoting:
                 yield [*frames.values()]
                 if () in frames:  # Without voters, nothing else would let other clients in.
                     wait(shared.slices.later)
-                frames, keys, size = {}, 0, 0
+                frames = {}
+                keys = 0
+                size = 0
             if not frames:
                 self.check_topology()
             if (frame := frames.get(voters := self.voters_of(group.sent.slot))) is None:
@@ -147,12 +161,14 @@ class PartVoting:
             frame.groups.append(group)
             frame.sent.append(group.sent)
             frame.size += (length := len(group.sent.intent or group.sent.name))
-            keys, size = keys + len(group.sent.row_keys), size + length
+            keys = keys + len(group.sent.row_keys)
+            size = size + length
         if frames:
             yield [*frames.values()]
 
     def _new_grip(self) -> Grip:
-        shared, scope = self._shared, EACH if self.level.read_scope == EACH else EVERYWHERE
+        shared = self._shared
+        scope = EACH if self.level.read_scope == EACH else EVERYWHERE
         return Grip(
             shared.peers.me, self._acceptor.new_ballot(), self._epoch, scope, self.level.synced, shared.now.now_ms
         )
@@ -176,7 +192,8 @@ class PartVoting:
         # hot path
         if changes and self._tools.keys.inquiries != self._inquiries:
             return True
-        locked, names = self._shared.locked, [each.name for each in frame.sent if each.intent]
+        locked = self._shared.locked
+        names = [each.name for each in frame.sent if each.intent]
         if locked.locks and any(locked.is_locked_by_other(self._attempt, name) for name in names):
             return True
         is_proposed = not self._shared.proposals.keys().isdisjoint([each.row_key for each in changes])
@@ -184,7 +201,8 @@ class PartVoting:
 
     def _agree(self, frames: list[Frame], with_intents: bool) -> None:
         # hot path
-        acceptor, avoided = self._acceptor, self._terms.avoided
+        acceptor = self._acceptor
+        avoided = self._terms.avoided
         read = [each.name for frame in frames for each in frame.sent if each.intent is None]
         last = {name: acceptor.settled(name, EVERYWHERE) for name in read}
         acceptor.checks[self] = self._shared.now.now_ms
@@ -205,7 +223,8 @@ class PartVoting:
         `last` has the settled ballots of the groups that were only read, from before the voters were asked.
         """
         # hot path
-        acceptor, grip = self._acceptor, frame.grip
+        acceptor = self._acceptor
+        grip = frame.grip
         if self._voter.unfit(frame.sent, grip.ballot):
             raise Conflict
         self.check_topology()
@@ -226,7 +245,8 @@ class PartVoting:
 
     def _begin_round(self, frame: Frame, with_intents: bool, patience_ms: Callable[[], float]) -> Future:
         """Asks the voters of a frame, and returns a future for the round. No other owner has compared its groups."""
-        sent, grip = frame.sent, frame.grip
+        sent = frame.sent
+        grip = frame.grip
         if not with_intents:
             sent = [structs.replace(each, intent=each.intent and b"") for each in sent]
         ended = Future()
@@ -252,13 +272,16 @@ class PartVoting:
         return hedge_ms * 3.0 ** min(1 + sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
 
     def _unfit_in(self, voters: Sequence[NodeId], votes: dict[NodeId, StepVote]) -> dict[NodeId, list[int]]:
-        avoided, unfit, is_lost = self._terms.avoided, {}, False
+        avoided = self._terms.avoided
+        unfit = {}
+        is_lost = False
         for voter in voters:
             vote = votes.get(voter)
             if vote is not None and vote.refused == messages.OUTBID:
                 unfit[voter] = vote.differing
             elif vote is None or vote.refused:
-                is_unable, is_lost = vote is not None and vote.refused == messages.NOT_WRITING, True
+                is_unable = vote is not None and vote.refused == messages.NOT_WRITING
+                is_lost = True
                 avoided[voter] = avoided.get(voter, 0) + (UNABLE if is_unable else 1)
                 self._tools.keys.leases.note_slow(voter)
         if is_lost:
@@ -275,10 +298,12 @@ class PartVoting:
     def end(self, is_settled: bool) -> None:
         """`is_settled` says that the changes are stored, or will never commit. Otherwise they stay pending."""
         # hot path
-        shared, ended = self._shared, 0
+        shared = self._shared
+        ended = 0
         while self.frames and ended < KEYS_AT_ONCE:
             frame = self.frames.pop()
-            ended, may_lack = ended + len(frame.groups), False
+            ended = ended + len(frame.groups)
+            may_lack = False
             for group in frame.groups:
                 for each in group.changes:
                     if each.is_stored:

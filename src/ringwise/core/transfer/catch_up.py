@@ -43,7 +43,8 @@ from ringwise.core.transfer.transfer_queue import TransferQueue
 from ringwise.core.transfer.tree_transfer import Transfer, Transferred
 
 # While it copies a collection, a node takes only so many changes beyond the gap, because each makes the next one slower.
-BACKLOG_DOTS_MAX, BACKLOG_BYTES_MAX = 512, 64 * 1024
+BACKLOG_DOTS_MAX = 512
+BACKLOG_BYTES_MAX = 64 * 1024
 
 Callback = Callable[[bytes | None], None]  # gets the merged state, or None if the peer could not be asked
 
@@ -77,7 +78,8 @@ class MissingChanges:
             then(state)
 
     def _answer_impatient(self, state: bytes | None) -> None:
-        impatient, self.impatient = self.impatient, []
+        impatient = self.impatient
+        self.impatient = []
         for then in impatient:
             then(state)
 
@@ -239,7 +241,8 @@ class CatchUp(NodeProtocol):
 
         `record` is what the peer has sent. It is empty if a transfer has just made the state from the present record.
         """
-        slot, row_key = missing.slot, missing.row_key
+        slot = missing.slot
+        row_key = missing.row_key
         try:
             local = self._loader.record_of(slot, row_key)
         except Failure:

@@ -200,13 +200,17 @@ class _Copy(NodeProtocol):
         self, shared: SharedState, job: Job, owners: _Owners, bucket: Bucket, key: bytes, level: Level
     ) -> None:
         super().__init__(shared)
-        self._job, self._owners, self._level = job, owners, level
-        self._slot, self._row_key = bucket.slot_of(key), bucket.row_key(key)
+        self._job = job
+        self._owners = owners
+        self._level = level
+        self._slot = bucket.slot_of(key)
+        self._row_key = bucket.row_key(key)
         self._bytes_max = self._config.collection_limit(in_pages=True)
 
     def build(self, content: Content) -> Outcome:
         """Makes it from nothing."""
-        actor, stamp = self._dots.single_use_actor(), self._clock.issue()
+        actor = self._dots.single_use_actor()
+        stamp = self._clock.issue()
         parts = build(content, actor, stamp, self._bytes_max)
         last = self._send(parts, lambda number, part: StagePart(*self._head(), actor, content.role, number, part))
         if not isinstance(last, Part):
@@ -219,7 +223,8 @@ class _Copy(NodeProtocol):
         is_within_limit = size_of(source.record) <= self._bytes_max
         if not (self._topology.allows(Format.AMENDED_COPIES) and is_within_limit and can_amend(earlier.source, source)):
             return None
-        actor, before = self._dots.single_use_actor(), earlier.staged
+        actor = self._dots.single_use_actor()
+        before = earlier.staged
         parts = amend(earlier.source, before.vector, source, actor, before.stamp)
         last = self._send(parts, lambda number, part: AmendStaged(*self._head(), actor, before.actor, number, part))
         if not isinstance(last, Amendment):
@@ -242,7 +247,8 @@ class _Copy(NodeProtocol):
         numbers = count()
         part = self._build_part(parts)
         while not isinstance(part, Failure):
-            sent, answered = part, Future()
+            sent = part
+            answered = Future()
             self._owners.ask(left, message_of(next(numbers), sent), SILENT_TIMEOUTS, answered.set)
             if not sent.is_last:
                 part = self._build_part(parts)

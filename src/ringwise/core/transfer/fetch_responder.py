@@ -53,7 +53,8 @@ class FetchResponder(NodeProtocol):
 
     def serve(self, link: Link, message: Fetch) -> None:
         """Sends a page of the changes that the peer lacks."""
-        slot, row_key = message.slot, message.row_key
+        slot = message.slot
+        row_key = message.row_key
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
         if row_key[:BUCKET_BYTES] not in self._live:
             refusal = refusal or messages.STALE
@@ -61,7 +62,8 @@ class FetchResponder(NodeProtocol):
             self._reply(link, message, b"", refusal)
             return
         key = row_key, message.asked
-        local, kept = self._named_in(message) or self._store.find(slot, row_key), self._supplements.get(key)
+        local = self._named_in(message) or self._store.find(slot, row_key)
+        kept = self._supplements.get(key)
         if kept is not None:
             # All nodes without a copy ask the same question. A later one must not get the state of an earlier time.
             if message.start or not kept.is_sent or (local and local[:CHECKSUM_BYTES] == kept.checksum):

@@ -25,7 +25,10 @@ class Fetcher:
     """Asks one peer about one key, on the fiber of a job. Its methods raise RemoteFailed if they get no answer."""
 
     def __init__(self, job: Job, peer: NodeId, slot: int, row_key: bytes) -> None:
-        self._job, self._peer, self._slot, self._row_key = job, peer, slot, row_key
+        self._job = job
+        self._peer = peer
+        self._slot = slot
+        self._row_key = row_key
 
     def read(self, digest: bytes) -> bytes | None:
         """Returns what the peer sends in one frame: its changes or a stub. Returns None if it has the same record."""

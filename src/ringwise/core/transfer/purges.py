@@ -56,7 +56,8 @@ class Purges(NodeProtocol):
             self._go_on(_Purge(slot, row_key, self._now.slowest_ms, self._peers.up(self._writers(slot)), [me]))
 
     def _go_on(self, purge: _Purge) -> None:
-        slot, row_key = purge.slot, purge.row_key
+        slot = purge.slot
+        row_key = purge.row_key
         if purge.unasked:
             owner = purge.unasked.pop()
             bring = partial(self._catch_up.bring, owner, slot, row_key)

@@ -105,7 +105,9 @@ class RestoreReceiver(NodeProtocol):
             if len(self._pieces) < size:
                 done(None)
                 return
-            data, self._pieces, self._checking = self._pieces, bytearray(), True
+            data = self._pieces
+            self._pieces = bytearray()
+            self._checking = True
             self._store.compute(partial(_checked, data, self._assembly), partial(self._store_batch, backup, done))
 
     def _refusal(self, backup: str) -> Failure | None:
@@ -154,7 +156,8 @@ class RestoreReceiver(NodeProtocol):
             if (refusal := self._refusal(backup)) is None:
                 self._assembly = structs.replace(assembly, trees=trees)
                 if is_complete:
-                    record, self._assembly = self._assembly.record(), None
+                    record = self._assembly.record()
+                    self._assembly = None
                     self._clock.follow(assembly.stamp, self._now.wall_ms)
                     self._replace(slot, row_key, record)
             done(refusal)
@@ -185,7 +188,8 @@ def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Ass
     if isinstance(batch, Part):
         return _assembled(batch, assembly)
     by_bucket: defaultdict[bytes, Chunk] = defaultdict(lambda: Chunk([], [], [], []))
-    logged, slots = [], set()
+    logged = []
+    slots = set()
     stamp = max([check_record(record) for _, record in batch], default=0)
     for row_key, record in batch:
         _check_row_key(row_key)

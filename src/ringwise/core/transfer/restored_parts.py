@@ -71,12 +71,14 @@ def parts_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
         sorted_set.in_order()
     rest = conversion.with_state(record, records.encode(state.with_siblings(list(state.others))))
     head: _Head | None = _Head(row_key, record[CHECKSUM], list(state.by_type), rest, sorted(state.progress.missing))
-    part, size = Part(head, [], False), 0
+    part = Part(head, [], False)
+    size = 0
     for number, tree in enumerate(state.trees):
         for keys, values in tree.runs(0, tree.size):
             if size >= PART_BYTES:
                 yield pack(part)
-                part, size = Part(None, [], False), 0
+                part = Part(None, [], False)
+                size = 0
             if not part.runs or part.runs[-1][0] != number:
                 part.runs.append((number, [], []))
             part.runs[-1][1].extend(keys)
@@ -97,7 +99,8 @@ class Assembly(Struct, frozen=True):
 
     @classmethod
     def of(cls, head: _Head) -> Self:
-        stamp, roles = check_record(head.rest), head.content_types
+        stamp = check_record(head.rest)
+        roles = head.content_types
         rest = records.unpack(head.rest)
         if not 0 < len(roles) == len({*roles} & {*ROW_TYPES}) or any(map(is_row, rest.siblings)):
             raise RecordDamaged("its head has members, or no type")
@@ -121,11 +124,14 @@ class Assembly(Struct, frozen=True):
 
     def with_part(self, part: Part) -> Self:
         """For a worker. Also raises PageUnreadable."""
-        trees, totals, lacking = list(self.trees), list(self.totals), self.lacking
+        trees = list(self.trees)
+        totals = list(self.totals)
+        lacking = self.lacking
         for number, keys, values in part.runs:
             if not 0 <= number < len(trees):
                 raise RecordDamaged("its entries belong to no tree")
-            tree, (body, is_index) = trees[number], divmod(number, TREES)
+            tree = trees[number]
+            (body, is_index) = divmod(number, TREES)
             is_run = keys and len(keys) == len(values) and all(map(lt, keys, keys[1:]))
             if not is_run or tree.count_before(keys[0]) != tree.size:
                 raise RecordDamaged("its entries are out of order")
@@ -143,7 +149,8 @@ class Assembly(Struct, frozen=True):
 
     def record(self) -> bytes:
         """After the last part."""
-        bodies, rest = list(map(self._body, range(len(self.totals)))), self.rest
+        bodies = list(map(self._body, range(len(self.totals))))
+        rest = self.rest
         state = of_bodies(bodies, rest.siblings, Progress.of(rest, self.head.missing), rest.world, rest.partial)
         record = conversion.with_state(self.head.rest, state)
         if self.lacking or not all(body.rows.size for body in bodies) or record[CHECKSUM] != self.head.checksum:
@@ -151,7 +158,8 @@ class Assembly(Struct, frozen=True):
         return record
 
     def _body(self, at: int) -> IndexedCollection:
-        empty, (rows, removed, derived) = self._empty(at), self.trees[at * TREES : (at + 1) * TREES]
+        empty = self._empty(at)
+        (rows, removed, derived) = self.trees[at * TREES : (at + 1) * TREES]
         index = derived if derived.size or empty.kind is SORTED else None
         return following(empty, cast("Rows", rows), (), self.totals[at], Progress({}), Revisions(), removed, index)
 
@@ -160,7 +168,9 @@ class Assembly(Struct, frozen=True):
 
     def _rows_in(self, body: int, keys: list[bytes], values: list[bytes]) -> tuple[list[bytes], list[Row]]:
         """The names of members, and their versions."""
-        role, rows, context = self.head.content_types[body], list(map(_decode_row, values)), Progress.of(self.rest)
+        role = self.head.content_types[body]
+        rows = list(map(_decode_row, values))
+        context = Progress.of(self.rest)
         names = keys if role in IN_ORDER else [key[Rows.hash_bytes :] for key in keys]
         if names is not keys and [xxh3_64_digest(name) + name for name in names] != keys:
             raise RecordDamaged("a member is not under its hash")

@@ -59,7 +59,8 @@ class StagedCopies(NodeProtocol):
         """`is_pending`: whether this node has accepted changes in a slot that are not settled (R12). `is_proposed`: whether
         it may still store a change of a row key, as its holder."""
         super().__init__(shared)
-        self._is_pending, self._is_proposed = is_pending, is_proposed
+        self._is_pending = is_pending
+        self._is_proposed = is_proposed
         self._copies: dict[bytes, _Copy] = {}  # by actor
         self._timer = self._timers.add(self._drop_ended)
 
@@ -162,7 +163,9 @@ class StagedCopies(NodeProtocol):
         return collection_sync.has_all(state_of(self._store.find(slot_of_row(row_key), row_key) or b""), stub)
 
     def _find(self, message: FindStaged, reply: Reply) -> None:
-        slot, row_key, stub = message.slot, message.row_key, message.stub
+        slot = message.slot
+        row_key = message.row_key
+        stub = message.stub
         if self._store.find(slot, row_key) is None:
             self._loader.load(
                 slot, row_key, partial(self._find, message, reply), lambda _error: reply(messages.DAMAGED)

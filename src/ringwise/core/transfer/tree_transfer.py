@@ -50,7 +50,10 @@ class Transfer(NodeProtocol):
     def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
         """`bytes_max` returns its present share of memory."""
         super().__init__(shared)
-        self._job, self._slot, self._row_key, self._bytes_max = job, slot, row_key, bytes_max
+        self._job = job
+        self._slot = slot
+        self._row_key = row_key
+        self._bytes_max = bytes_max
         self.has_staged = False
 
     def join_mirror(self, ask: Callable[[bytes], bytes], state: bytes, given: bytes | None) -> Transferred:
@@ -90,7 +93,8 @@ class Transfer(NodeProtocol):
             state = self._after(parts_of_join(state, local), state, local)
             if given is None and state != local:
                 state = self._within(state, LOGGED_BYTES_MAX)
-            joined, local = local, self._local(given)
+            joined = local
+            local = self._local(given)
             missed = [] if local == joined else missed_deltas(state, local)
             if missed is not None and len(missed) <= LAST_DELTAS_MAX:
                 return Transferred(theirs, after_deltas(missed, state))

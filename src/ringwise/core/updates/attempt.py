@@ -109,7 +109,9 @@ class Attempt(Struct, LeasedKey, eq=False):
     def _take_route(self) -> None:
         """Compares this node's record with what the grants have told, and takes the route that follows from that."""
         # hot path
-        means, queue, lease = self._means, self._queue, self._lease
+        means = self._means
+        queue = self._queue
+        lease = self._lease
         local = means.shared.store.find(self.slot, self.row_key)
         own = means.keys.reservations.checksum(self.row_key, local)
         is_equal = lease.compare(own) and own not in _NO_CHECKSUM
@@ -188,7 +190,8 @@ class Attempt(Struct, LeasedKey, eq=False):
         `local` is this node's record, if the caller has just seen that it is an ordinary one.
         """
         # hot path
-        means, lease = self._means, self._lease
+        means = self._means
+        lease = self._lease
         keys = means.keys
         is_stale = means.shared.topology.epoch != lease.epoch and keys.is_stale(lease)
         if lease.has_lapsed or is_stale or (not lease.owners and keys.has_regained_majority(lease)):
@@ -230,7 +233,9 @@ class Attempt(Struct, LeasedKey, eq=False):
 
     def _run_and_write(self, local: bytes, draft: Draft, batch: WriteBatch, is_on_fiber: bool) -> None:
         # hot path
-        means, queue, record = self._means, self._queue, self.record
+        means = self._means
+        queue = self._queue
+        record = self.record
         fiber = current() if is_on_fiber else None
         try:
             if fiber is None:

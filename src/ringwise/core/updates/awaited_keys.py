@@ -135,12 +135,14 @@ class AwaitedKeys(NodeProtocol):
 
     def _to_wake(self, row_key: bytes) -> list[tuple[NodeId, Line]]:
         slot = next(iter(self.heard[row_key].values())).line.slot
-        record, self._moves_ms[row_key] = self._store.find(slot, row_key), 0
+        record = self._store.find(slot, row_key)
+        self._moves_ms[row_key] = 0
         if record is None:  # if it cannot be loaded, the other owners wake, and this one tries again in a second
             self._unsettled[row_key] = None
             self._loader.load(slot, row_key, partial(self._look_at, row_key), lambda _error: None)
             return []
-        state, lines = state_of(record), self._lines_for(row_key)
+        state = state_of(record)
+        lines = self._lines_for(row_key)
         of_streams = [each for each in lines if each[1].role not in KINDS]
         others = [each for each in lines if each[1].role in KINDS]
         try:
@@ -162,7 +164,9 @@ class AwaitedKeys(NodeProtocol):
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
         """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
-        state, wall_ms, wanted = state_of(record), self._now.wall_ms, {line.role for _, line in lines}
+        state = state_of(record)
+        wall_ms = self._now.wall_ms
+        wanted = {line.role for _, line in lines}
         roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
         stirs = bool(lines) and (needs_conversion(record) or or_stream.stream_in(state, wall_ms) is None)
         if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):

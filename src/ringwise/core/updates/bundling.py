@@ -35,7 +35,9 @@ class Bundling(NodeProtocol):
 
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
         super().__init__(shared)
-        self._forwarding, self._keys, self._run_here = forwarding, keys, run_here
+        self._forwarding = forwarding
+        self._keys = keys
+        self._run_here = run_here
         self.names: dict[bytes, int] = {}  # the row keys of their groups, each with its count of lone bundles
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
@@ -81,7 +83,8 @@ class Bundling(NodeProtocol):
             self.names[sent.name] = lone = self.names[sent.name] + 1 if len(sent.steps) == 1 else 0
             if lone == LONE_BUNDLES_MAX:
                 self._forget(sent.name)
-        key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
+        key = sent.steps[0].key
+        bundle = Bundle(BUNDLE, steps=[each.step for each in sent.steps])
         has_write = any(row_key in each.row_keys for each in self._keys.writes.batches.sent.values() if each.blind)
         if not self._is_for_another(sent.bucket.slot_of(key)):
             self._run_here(key, bundle, sent.level, sent, 0, sent.bucket)

@@ -146,7 +146,8 @@ class Leaseholder(NodeProtocol):
     def _prepare_for(self, queue: KeyQueue, first: Waiting) -> Prepare | None:
         """Returns the Paxos prepare that travels with the request, if the first step needs agreement on one key."""
         # hot path
-        step, bucket = first.step, queue.bucket
+        step = first.step
+        bucket = queue.bucket
         is_agreed = (first.decides or first.key != queue.key) and not (step.is_several or step.only_reads)
         if not is_agreed or queue.needs != NOTHING or bucket.grouped or self._store.waits_for_sync:
             return None
@@ -166,7 +167,8 @@ class Leaseholder(NodeProtocol):
 
     def _try_without_grants(self, queue: KeyQueue) -> None:
         """Begins an attempt without grants at the end of the turn, if all its steps only read, and no step is open."""
-        keys, lease = self._keys, queue.lease
+        keys = self._keys
+        lease = queue.lease
 
         def go_on() -> None:
             is_calm = is_read and not (keys.acceptor.is_open(queue.row_key) or keys.is_stale(lease))
@@ -200,7 +202,8 @@ class Leaseholder(NodeProtocol):
     def _end_attempt(self, queue: KeyQueue, ending: Ending) -> None:
         """Releases or keeps the lease, answers the steps, and goes on with the next ones."""
         # hot path
-        lease, failure = queue.lease, ending.failure
+        lease = queue.lease
+        failure = ending.failure
         if ending.runs_again:
             self._leases.release(lease)
             self._begin(queue)
@@ -247,7 +250,8 @@ class Leaseholder(NodeProtocol):
     # -- keeping the lease of a grouped bucket
 
     def _keep_lease(self, queue: KeyQueue) -> None:
-        name, lease = queue.row_key, queue.lease
+        name = queue.row_key
+        lease = queue.lease
         self._keys.reservations.when_wanted(self._me, queue.slot, name, partial(self.give_up_lease, name))
         if not lease.keeps:
             self._leases.release(lease)

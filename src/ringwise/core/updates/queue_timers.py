@@ -30,7 +30,9 @@ class QueueTimers(NodeProtocol):
 
     def _check(self, queue: KeyQueue) -> float:
         """Does what is due for a queue, and returns when it has to be checked again."""
-        now_ms, renewal_ms, lease = self._now.now_ms, self._renewal_ms, queue.lease
+        now_ms = self._now.now_ms
+        renewal_ms = self._renewal_ms
+        lease = queue.lease
         if lease.is_held and now_ms > lease.renewed_ms + renewal_ms:
             self._keys.leases.renew(lease)
         due_ms = self._timers.first(now_ms + renewal_ms, lease.renewed_ms + renewal_ms)
@@ -49,7 +51,8 @@ class QueueTimers(NodeProtocol):
 
     def _wait_for_progress(self, queue: KeyQueue, waited_ms: float) -> None:
         """Gives the waiting steps more time while the steps of other nodes follow each other, as behind a long step."""
-        now_ms, timeout_ms = self._now.now_ms, self._config.request_timeout_ms
+        now_ms = self._now.now_ms
+        timeout_ms = self._config.request_timeout_ms
         if timeout_ms / 2 < waited_ms and self._keys.leases.is_queued(queue.lease):
             for each in takewhile(lambda step: not step.was_queued, reversed(queue.waiting)):
                 each.was_queued = True

@@ -80,7 +80,8 @@ class Updates(NodeProtocol):
             return
         slot = bucket.slot_of(key)
         row_key = bucket.heads[len(key)] + key
-        name, leased = key, row_key
+        name = key
+        leased = row_key
         is_wide = step.is_several
         if HASHTAG in key or bucket.grouped:
             name = bucket.group_of(key)

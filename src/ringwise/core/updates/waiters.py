@@ -101,7 +101,8 @@ class Waiters(NodeProtocol):
         self._epoch = 0
         self._review_ms = 0.0
         self._owned = AwaitedKeys(shared, self._wake)
-        self.changed, self.receive = self._owned.changed, self._owned.receive
+        self.changed = self._owned.changed
+        self.receive = self._owned.receive
         self._timer = self._timers.add(self._review)
         self._turn.on(turn_end.WAITERS, self.seal)
 
@@ -122,7 +123,8 @@ class Waiters(NodeProtocol):
 
     def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
         """The same behind `$`. In a later turn, `then` gets its roles, or None if it has to try after all."""
-        heads, readers = waiter.bucket.heads, self._quiet_readers
+        heads = waiter.bucket.heads
+        readers = self._quiet_readers
         lines = [line for key in waiter.keys if (line := readers.get(heads[len(key)] + key))]
         if len(set(lines)) < len(waiter.keys) or self._topology.spans_datacenters:
             return False
@@ -131,7 +133,8 @@ class Waiters(NodeProtocol):
             then([line.wanted[2] for line in lines] if is_right else None)
 
         self._enter(waiter, lines, 0)
-        number, owners = self._clock.issue(), {tuple(line.owners) for line in lines}
+        number = self._clock.issue()
+        owners = {tuple(line.owners) for line in lines}
         self._questions[number] = _Question(lines, answered, self._now.now_ms + self._hedge_ms(()), owners)
         self._timer.after(self._hedge_ms(()))
         for owner in sorted({each for some in owners for each in some} - {self._peers.me}):
@@ -139,7 +142,8 @@ class Waiters(NodeProtocol):
         return True
 
     def _take_answer(self, owner: NodeId, number: int, moved: list[bytes]) -> None:
-        question, row_keys = self._questions[number], {*moved, *self._owned.moved()}
+        question = self._questions[number]
+        row_keys = {*moved, *self._owned.moved()}
         question.agreed |= {owner, self._peers.me}
         if row_keys and any(line.wanted[1] in row_keys for line in question.lines):
             self._questions.pop(number).then(False)
@@ -162,7 +166,8 @@ class Waiters(NodeProtocol):
                 self._tell_later(line)
 
     def remove(self, waiter: Waiter) -> None:
-        place, now_ms = self._places.pop(waiter), self._now.now_ms
+        place = self._places.pop(waiter)
+        now_ms = self._now.now_ms
         for line in place.lines:
             del line.waiters[waiter]
             if not line.is_quiet and line.woken_ms < place.since_ms <= now_ms - QUIET_MS and line not in self.untold:
@@ -223,7 +228,8 @@ class Waiters(NodeProtocol):
     def _tell(self) -> None:
         by_owner: defaultdict[NodeId, list[Line]] = defaultdict(list)
         for line in self.untold:
-            before, line.told = line.told, line.truth
+            before = line.told
+            line.told = line.truth
             difference = digest_of(before) ^ digest_of(line.told)
             for owner in line.owners:
                 by_owner[owner].append(line.told)
@@ -239,7 +245,8 @@ class Waiters(NodeProtocol):
     def _compare(self) -> None:
         """Tells all lines to the owners that have not agreed to the last digest, and sends the next one."""
         self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
-        doubtful, self._asked = self._asked.keys() & self._digests, dict(self._digests)
+        doubtful = self._asked.keys() & self._digests
+        self._asked = dict(self._digests)
         if lost := self._agreed & doubtful:
             self._agreed -= lost
             for line in [each for each in self._lines.values() if each.is_quiet and not self._is_watched(each)]:
@@ -276,7 +283,8 @@ class Waiters(NodeProtocol):
 
     def _line_up_anew(self) -> None:
         """Keys may have other owners, or other row keys."""
-        places, self._places = self._places, {}
+        places = self._places
+        self._places = {}
         for line in self._lines.values():
             line.waiters.clear()
             self._tell_later(line)

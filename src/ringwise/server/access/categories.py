@@ -30,7 +30,8 @@ _REMOVED = {"fast": "client", "read": "cluster", "keyspace": "sort sort_ro wait"
 
 def categories_of(name: str, flags: str, group: str) -> frozenset[str]:
     """`name` is `command` or `command|subcommand`."""
-    words, names = flags.split(), {name, name.partition("|")[0]}
+    words = flags.split()
+    names = {name, name.partition("|")[0]}
     found = {_OF_GROUPS.get(group, group), *{"blocking", "fast"}.intersection(words)}
     if group != "scripting":  # the commands of a script have their own
         found |= {category for flag, category in (("readonly", "read"), ("write", "write")) if flag in words}

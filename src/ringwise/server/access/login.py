@@ -21,8 +21,10 @@ def log_in(
     node: Node, clients: Clients, user: bytes, password: bytes, address: str, done: Callable[[Rights | str], None]
 ) -> None:
     """Calls `done`, now or in a later turn, with the rights of the user or with the error reply."""
-    document, passwords = node.topology.document, clients.passwords
-    rights, has_users = rights_of(document, user), document is not None and bool(document.users)
+    document = node.topology.document
+    passwords = clients.passwords
+    rights = rights_of(document, user)
+    has_users = document is not None and bool(document.users)
     is_in_files = passwords is not None and user in (DEFAULT_USER, ADMIN_USER)
 
     def checked(refusal: str) -> None:

@@ -37,7 +37,8 @@ _HARMLESS = frozenset(
      "cluster|count-failure-reports", "config|get", "latency|histogram", "latency|history", "latency|latest", "role",
      "slowlog|get", "slowlog|len")
 )  # fmt: skip
-_SUBSCRIBING, _PUBLISHING = ("subscribe", "ssubscribe", "psubscribe"), ("publish", "spublish")
+_SUBSCRIBING = ("subscribe", "ssubscribe", "psubscribe")
+_PUBLISHING = ("publish", "spublish")
 # Invalidations, and the events of a Sentinel for which libraries ask.
 _ANNOUNCEMENTS = frozenset(
     b"__redis__:invalidate +switch-master +sdown -sdown +slave +sentinel +reboot +replica-reconf-done +slave-reconf-done".split()
@@ -67,7 +68,8 @@ class Denial(NamedTuple):
 
     def text(self, user: bytes, names_all: bool = False) -> str:
         """In Redis's words. `names_all`: also keys and channels."""
-        name, subject = printable(user), printable(self.subject)
+        name = printable(user)
+        subject = printable(self.subject)
         if self.reason == COMMAND:
             return f"User {name} has no permissions to run the '{subject}' command"
         if names_all or self.reason == BUCKET:
@@ -132,7 +134,9 @@ class Rights:
     """Of one user, as long as its rules stay the same."""
 
     def __init__(self, user: User) -> None:
-        self.name, self.since, self.account = user.name, user.since, Account().with_rules(user.rules)
+        self.name = user.name
+        self.since = user.since
+        self.account = Account().with_rules(user.rules)
         self.buckets = self.account.buckets
         self.is_confined = self.buckets is not None
         self.first_bucket = self.buckets[0] if self.buckets and "0" not in self.buckets else "0"  # of its connections
@@ -190,7 +194,8 @@ class Rights:
 
 def _as_judged(command: Row, line: Request) -> tuple[str, frozenset[str]]:
     """Some of Ringwise's own commands belong to @admin only with the words that change something."""
-    name, categories = command.full_name, command.categories
+    name = command.full_name
+    categories = command.categories
     if command.is_family and len(line) > 1:  # HELP, or a subcommand that is not served
         return f"{name}|help", categories - ADMIN
     if name in GUARDED and name.startswith("rw."):

@@ -138,7 +138,8 @@ class Account:
         if word in (b"on", b"off"):
             self.is_on = word == b"on"
         elif word in (b"nopass", b"resetpass"):
-            self.takes_any_password, self.hashes = word == b"nopass", []
+            self.takes_any_password = word == b"nopass"
+            self.hashes = []
         elif word in _PAYLOAD_FLAGS:
             self.payload_flag = word
         elif word == b"reset":

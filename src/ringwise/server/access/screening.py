@@ -45,7 +45,8 @@ def screen(client: Client, table: Table, line: Request) -> None:
 def passes(client: Client, command: Row, line: Request) -> bool:
     """Whether `screen` would have nothing to do for this update of the selected bucket."""
     # hot path
-    tracker, bucket = client.tracker, client.node.bucket
+    tracker = client.tracker
+    bucket = client.node.bucket
     if (
         tracker is not None
         and (tracker.is_asked or tracker.skips_own or command.is_script)
@@ -57,7 +58,8 @@ def passes(client: Client, command: Row, line: Request) -> bool:
 
 def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -> None:
     """At EXEC, since rights and quotas may have changed. Raises a Failure."""
-    node, commands = client.node, []
+    node = client.node
+    commands = []
     for line in lines:
         try:
             check(client, table, line, node, IN_MULTI)

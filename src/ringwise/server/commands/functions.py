@@ -75,7 +75,8 @@ def delete(call: Call, _name: bytes, library: bytes) -> Value:
 
 def _asks_every_primary(call: Call) -> bool:
     """Whether the client may be in cluster mode. All but the first node that it asks then find the change made."""
-    client, node = call.client, call.node
+    client = call.client
+    node = call.node
     if client.profile.on_cluster_port:
         return True
     if node.id not in node.topology.members:
@@ -119,7 +120,8 @@ class _ListOptions(Options):
 
 
 def list_(call: Call) -> None:
-    options, libraries = _ListOptions.of(call, call.arguments[2:]), document_of(call.node).libraries
+    options = _ListOptions.of(call, call.arguments[2:])
+    libraries = document_of(call.node).libraries
     matches = options.libraryname
     call.answer([_described(each, options.withcode) for each in libraries if matches is None or matches(each.name)])
 

@@ -88,7 +88,9 @@ def _of_group(line: Request) -> Changes:
     return [(key, kind) for key in line[2:3] if kind in KINDS]
 
 
-_ALL_KEYS, _BUT_LAST, _SECOND = slice(1, None), slice(1, -1), slice(2, 3)
+_ALL_KEYS = slice(1, None)
+_BUT_LAST = slice(1, -1)
+_SECOND = slice(2, 3)
 _NAMED_AS_THEIR_KIND = """append expire hdel hincrby hincrbyfloat hset incrby incrbyfloat linsert lpop lpush lrem lset ltrim pfadd
     pfmerge restore rpop rpush sadd sdiffstore setbit setrange sinterstore spop srem sunionstore xdel xsetid xtrim zdiffstore
     zinterstore zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore"""
@@ -148,7 +150,8 @@ def _changes_of(line: Request) -> Changes:
 
 def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -> bytes:
     """Runs the command of a view in a step, and adds its events. Returns its reply."""
-    line, wall_ms = view.arguments, view.wall_ms
+    line = view.arguments
+    wall_ms = view.wall_ms
     changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
     records = {key: view.read(key) for key, _ in changes}
     looks = [kind.look(records[key], wall_ms, line) for key, kind in changes]
@@ -157,7 +160,8 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
             announcement.finds_absent(key, records[key])
         else:
             announcement.finds_present(key, records[key], wall_ms)
-    reply, first = run(), len(announcement.events)
+    reply = run()
+    first = len(announcement.events)
     created: set[bytes] = set()
     for (key, kind), before in zip(changes, looks, strict=True) if reply[:1] != b"-" else ():
         after = kind.look_after(records[key], view.read(key), wall_ms, line)
@@ -176,7 +180,8 @@ def kinds_of_changes(line: Request) -> dict[bytes, str]:
 
 def announce_operation(announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
     """As `announce`, for one operation of a command on several groups (R17). `name`: of its kind."""
-    kind, record = KINDS[name], view.read(key)
+    kind = KINDS[name]
+    record = view.read(key)
     if (before := kind.look(record, view.wall_ms)) is None:
         announcement.finds_absent(key, record)
     else:

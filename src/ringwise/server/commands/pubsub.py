@@ -19,7 +19,8 @@ SUBSCRIPTIONS_MAX = 100_000  # of a connection; they end in one turn, and every 
 
 
 def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
-    client, command = call.client, call.arguments[0].lower()
+    client = call.client
+    command = call.arguments[0].lower()
     names = [_checked_name(call.node.config, name, kind) for name in call.arguments[1:]]
     _check_member(call)
     if sum(map(len, client.subscriber.topics.values())) + len(names) > SUBSCRIPTIONS_MAX:
@@ -33,7 +34,8 @@ def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
 
 def unsubscribe(call: Call, kind: bytes = CHANNEL) -> None:
     """Of the names, or of all of this kind."""
-    client, command = call.client, call.arguments[0].lower()
+    client = call.client
+    command = call.arguments[0].lower()
     replies = []
     for name in call.arguments[1:] or list(client.subscriber.topics.get(kind, ())):
         client.subscriber.unsubscribe(kind, name)
@@ -112,7 +114,8 @@ def count_in_use(call: Call, kind: bytes) -> int:
 
 
 def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:
-    topics, hears = call.node.pubsub.subscriptions.of_kind(kind), call.client.login.rights.hears
+    topics = call.node.pubsub.subscriptions.of_kind(kind)
+    hears = call.client.login.rights.hears
     return (name for name, counts in topics if _count(call, counts) and hears(name))
 
 

@@ -44,7 +44,9 @@ def run_script(
         raise CommandError(
             f"ERR Number of keys can't be {'negative' if key_count < 0 else 'greater than number of args'}"
         )
-    node, line, protocol = view.node, view.arguments, view.protocol
+    node = view.node
+    line = view.arguments
+    protocol = view.protocol
     if flags is not None:
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
@@ -65,7 +67,8 @@ def run_script(
     except OverLimit as limit:
         raise OverLimit(f"{STOPPED}: {limit}") from None
     finally:
-        view.arguments, view.protocol = line, protocol
+        view.arguments = line
+        view.protocol = protocol
     view.script_has_written |= calls.has_written
     return Encoded(reply)
 
@@ -119,7 +122,8 @@ def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only
 def _with_code(node: Node, line: Request) -> Request:
     """With the code of the library in place of the name, and the name and the flags at the end. The case of the name matters
     only between functions that differ in nothing else."""
-    found, wanted = [], line[1].lower()
+    found = []
+    wanted = line[1].lower()
     for library in document_of(node).libraries:
         for name, _, flags in library.functions:
             if name.lower() == wanted:
@@ -159,7 +163,8 @@ def script_load(call: Call, _name: bytes, text: bytes) -> Value:
 
 @planned
 def script_exists(call: Call, _name: bytes, *words: bytes) -> Value:
-    scripts, digests = call.node.scripts, [each.lower() for each in words]
+    scripts = call.node.scripts
+    digests = [each.lower() for each in words]
     if missing := [each for each in digests if len(each) == DIGEST_BYTES and scripts.get(each) is None]:
         call.hold_back_others()
         wait(partial(scripts.fetch, missing))

@@ -264,7 +264,8 @@ def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list
     return arguments[1 : 1 + stores] + keys
 
 
-_SOURCES, _STORED = partial(_counted_keys, 1), partial(_counted_keys, 2, stores=True)
+_SOURCES = partial(_counted_keys, 1)
+_STORED = partial(_counted_keys, 2, stores=True)
 _OF_SCRIPT = _AFTER_TIMEOUT = partial(_counted_keys, 2)
 
 TABLE = CommandTable((

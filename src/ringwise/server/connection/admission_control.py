@@ -116,10 +116,13 @@ class AdmissionControl:
     )
 
     def __init__(self, node: Node) -> None:
-        self._node, self._now, self._timeout_ms = node, node.now, node.config.request_timeout_ms
+        self._node = node
+        self._now = node.now
+        self._timeout_ms = node.config.request_timeout_ms
         self.permits = PERMITS_AT_REST
         self.holders: dict[Applicant, Work] = {}
-        self.is_counting, self.uncounted_max = False, self.permits // 3
+        self.is_counting = False
+        self.uncounted_max = self.permits // 3
         self._labels: dict[Applicant, Label] = {}  # While it counts, each holder has its kind and key here.
         self._of_kind: dict[str, int] = {}
         self._on_key: dict[bytes, int] = {}
@@ -218,11 +221,13 @@ class AdmissionControl:
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
         """Without a key, it returns whether there is room for any."""
-        of_kind, on_key = self._of_kind.get(kind, 0), 0 if key is None else self._on_key.get(key, 0)
+        of_kind = self._of_kind.get(kind, 0)
+        on_key = 0 if key is None else self._on_key.get(key, 0)
         return of_kind < KIND_PERMITS_MIN or len(self.holders) + of_kind + on_key < self.permits
 
     def _begin_counting(self) -> None:
-        self.is_counting, self.uncounted_max = True, 0
+        self.is_counting = True
+        self.uncounted_max = 0
         for holder in self.holders:
             self._count(holder, holder.label())
         self._adjust_later()
@@ -292,7 +297,8 @@ class AdmissionControl:
             self._node.after(ADJUST_MS, self._adjust)
 
     def _adjust(self) -> None:
-        now_ms, self._adjusts = self._now.now_ms, False
+        now_ms = self._now.now_ms
+        self._adjusts = False
         if self._abandoned:
             self._prefer_newest_after(next(iter(self._abandoned)))
         for applicant in [*takewhile(self._has_waited, islice(self._abandoned, DROPS_MAX))]:
@@ -304,7 +310,10 @@ class AdmissionControl:
         self._resize()
         self._admit_waiting()
         if not self.waiting and 3 * len(self.holders) < self.permits:
-            self.is_counting, self._labels, self._of_kind, self._on_key = False, {}, {}, {}
+            self.is_counting = False
+            self._labels = {}
+            self._of_kind = {}
+            self._on_key = {}
         self.uncounted_max = 0 if self.is_counting else self.permits // 3
         if self._shedding_until_ms and self._shedding_until_ms <= now_ms:
             self._shedding_until_ms = 0.0
@@ -317,7 +326,8 @@ class AdmissionControl:
 
         Holders that never end take nothing away, because they wait for something that others may not need.
         """
-        is_busy, taken = self.is_busy, len(self.holders)
+        is_busy = self.is_busy
+        taken = len(self.holders)
         round_trips_ms = (self._node.peers.round_trips_ms.get(each, 0.0) for each in self._node.topology.distant)
         self._timely_ms = TIMELY_TIMEOUTS * self._timeout_ms * (PERMITS_MIN / self.permits if is_busy else 1)
         self._timely_ms += ROUND_TRIPS * max(round_trips_ms, default=0.0)

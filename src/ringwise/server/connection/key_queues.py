@@ -39,7 +39,8 @@ class QueuedWrite(Struct, eq=False):
 
 def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
     """Returns none for a command that may hold back all others, as a transaction or a blocking pop does."""
-    (command, line), bucket = table.innermost(line), client.node.bucket
+    (command, line) = table.innermost(line)
+    bucket = client.node.bucket
     if command is None or not command.role or command.barrier or "blocking" in command.flags or bucket.grouped:
         return []
     if not (isinstance(command.handler, Function) and command.accepts(len(line))) or command.handler.finds_keys(line):
@@ -67,7 +68,8 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         return write.is_due and updating.isdisjoint(write.keys) and all(self[key][0] is write for key in write.keys)
 
     def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
-        first, due = queue[0], takewhile(lambda each: each.is_due and each.may_share and len(each.keys) == 1, queue)
+        first = queue[0]
+        due = takewhile(lambda each: each.is_due and each.may_share and len(each.keys) == 1, queue)
         lines = [each.line for each in islice(due, COMMANDS_MAX)]
         if len(lines) > 1 and (step := shared_step(client, table, lines, 0)):
             client.order.updating.update(first.keys)

@@ -44,7 +44,8 @@ _WHILE_LISTENING = frozenset(
     ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
 )
 _ANSWERED_ALWAYS = frozenset(name.encode() for name in _WHILE_LISTENING - {"ping", "quit"})
-_GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
+_GET = frozenset((b"GET", b"get"))
+_SET = frozenset((b"SET", b"set"))
 _OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
 _SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # The index is the number of words.
@@ -202,7 +203,8 @@ class Pipeline:
     def _run_by_table(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Runs a command by the table, unless it has to wait. Returns whether the next one may run."""
         # hot path
-        client, table = self._client, self._table
+        client = self._client
+        table = self._table
         line = requests[index]
         follows = index or self._replies.batches[0] is not batch
         if (follows or line[0] not in table.writes) and not self._admits(requests, batch, index):
@@ -235,7 +237,8 @@ class Pipeline:
 
     def _changes_next(self, batch: ReplyBatch) -> bool:
         """Returns whether the last command has changed how the next ones run, so that they need a batch of their own."""
-        client, subscriber = self._client, self._client.subscriber
+        client = self._client
+        subscriber = self._client.subscriber
         if client.transport.closing or self._replies.muted or not client.login.authenticated:
             return True
         # If another batch follows, the subscriber has got its own message.
@@ -297,7 +300,9 @@ class Pipeline:
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch, start: int = 0) -> None:
         """Takes the commands between MULTI and EXEC. The requests before `start` have begun."""
-        client, table, activity = self._client, self._table, self._client.activity
+        client = self._client
+        table = self._table
+        activity = self._client.activity
         follows_others = None in batch.replies[:start]
         follows_others |= len(self._replies.batches) > 1 and not self._replies.is_answered_besides(batch)
         for index, arguments in enumerate(requests[start:], start):
@@ -373,7 +378,8 @@ class Pipeline:
     def queue_behind_update(self) -> bool:
         """Queues the first command of the backlog if it is a write that waits only for earlier ones of its own keys.
         Returns whether it has done so."""
-        client, line = self._client, self._backlog[0]
+        client = self._client
+        line = self._backlog[0]
         if (
             ALL_KEYS in self._updating
             or self._replies.muted

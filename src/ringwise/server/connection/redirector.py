@@ -84,7 +84,8 @@ class Redirector:
 
     def _redirect(self, arguments: Request, may_repeat: bool) -> None:
         """Answers MOVED, unless the command has had it often enough."""
-        slot, command = self._slot_of(arguments), hash(tuple(arguments))
+        slot = self._slot_of(arguments)
+        command = hash(tuple(arguments))
         reply, _, awaited = self._redirects[slot]
         is_full = len(awaited) == AWAITED_MAX
         moves = RELOADING_MOVES if "-py" in self._profile.library_name else 1
@@ -110,7 +111,8 @@ class Redirector:
 
     def _sample(self, requests: list[Request], is_alone: bool) -> bool:
         """Returns whether the last command is to get MOVED. If it is the only one, this begins a redirect."""
-        now_ms, clients = self._now.now_ms, self._clients
+        now_ms = self._now.now_ms
+        clients = self._clients
         if (
             now_ms < max(self._redirects.paused_until_ms, clients.next_sample_ms)
             or not self._client.node.topology.epoch
@@ -151,7 +153,8 @@ class Redirector:
         self._redirects.pause(now_ms, cluster.primaries)
 
     def _reply(self, cluster: ClusterMap, slot: int) -> bytes:
-        target, library = cluster.members[cluster.primary(slot)], self._profile.library_name
+        target = cluster.members[cluster.primary(slot)]
+        library = self._profile.library_name
         port = cluster.port(target.id)
         if library.startswith("Lettuce"):
             # From version 7 on, any MOVED makes it read the map. Earlier ones fail the command if they do not know the address.

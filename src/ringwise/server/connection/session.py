@@ -270,7 +270,9 @@ class Session:
 
     def _drain(self) -> None:
         """Runs the backlog until a command has to wait."""
-        backlog, transport, pipeline = self._backlog, self._transport, self._pipeline
+        backlog = self._backlog
+        transport = self._transport
+        pipeline = self._pipeline
         has_acquired = False
         while backlog and not transport.is_congested and not transport.closing:
             if not self.client.login.authenticated:
@@ -298,7 +300,8 @@ class Session:
 
     def _update_reading(self) -> None:
         """Refuses input that cannot be parsed, and lets the socket be read only while the backlog is empty."""
-        backlog, problem = self._backlog, self._parser.error
+        backlog = self._backlog
+        problem = self._parser.error
         if self._transport.closing:
             backlog.clear()
         elif backlog.refused and not backlog:

@@ -30,7 +30,8 @@ def log_slow_command(client: Client, table: CommandTable, batch: Batch, index: i
     inner = table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
     may_have_password = inner is None or "no_auth" in inner.flags
     shown = [arguments[0], b"(redacted)"] if may_have_password else without_secrets(arguments)
-    clients, login = client.clients, client.login
+    clients = client.clients
+    login = client.login
     try:
         keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
         is_private = clients.is_admin_password is not None and (login.was_admin or client.may_be_admin)

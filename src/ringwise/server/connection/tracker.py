@@ -147,7 +147,8 @@ class Tracker:
 
     def _send_changes(self) -> None:
         """As in Redis, a message has one key, or the keys of one prefix."""
-        changes, self._changes = self._changes, []
+        changes = self._changes
+        self._changes = []
         messages: defaultdict[bytes, list[bytes]] = defaultdict(list)
         for key in dict.fromkeys(name[1] for name, checksums in changes if checksums != {self._own.get(name)}):
             messages[next(filter(key.startswith, self.prefixes), key)].append(key)

@@ -12,7 +12,8 @@ WINDOW_MAX = 1024
 WINDOW_SHUT = -1
 # Each unanswered read may hold a large value. So a connection has only so many bytes of them, by the size of its last replies.
 # Until it has had some, the nth busy connection gets `WINDOW_MIN / n²` reads, which add up to less than twice as many.
-READS_MIN, READ_BYTES_MAX = 1, 1024 * 1024
+READS_MIN = 1
+READ_BYTES_MAX = 1024 * 1024
 FLUSH_BYTES_HIGH = 1024 * 1024
 # If a round takes more than this share of the request timeout, the window shrinks. No deadline runs in the backlog.
 ROUND_SHARE_HIGH = 0.25

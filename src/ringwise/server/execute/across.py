@@ -65,7 +65,10 @@ class _Member:
     def __init__(self, view: PlanView, step: Lines) -> None:
         """It may pause."""
         # hot path
-        self.view, self.step, self.result, table = view, step, Future(), view.call.table
+        self.view = view
+        self.step = step
+        self.result = Future()
+        table = view.call.table
         self.lines = [planned(view, table, line) for line in paced_if_many(step.lines)]
         self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known
         self.to_copy = [*step.watched]  # The run needs replies about these.
@@ -131,7 +134,9 @@ class _Member:
 
 def run_across(view: PlanView, step: Lines) -> Result:
     """For `run_step` (steps.py)."""
-    call, bucket, batches = view.call, view.bucket, view.node.transactions.batches
+    call = view.call
+    bucket = view.bucket
+    batches = view.node.transactions.batches
     call.hold_back_others()
     wait(partial(call.client.replies.after_earlier, call.batch, call.index))
     member = view.at_length(_Member, view, step)
@@ -150,7 +155,8 @@ def run_across(view: PlanView, step: Lines) -> Result:
         member.result, likeness = Future(), None  # its batch was refused
         view.node.transactions.repeated += 1
         if not batch.is_loose:
-            kind, names = None, []
+            kind = None
+            names = []
     result: Result = member.result.get()
     return result
 
@@ -162,13 +168,15 @@ class _Transaction:
         self._batch = batch
         self._members: list[_Member] = batch.members
         first = self._members[0]
-        self._view, self._node = first.view, first.view.node
+        self._view = first.view
+        self._node = first.view.node
         self._lessons = Lessons(LockSet(), needs_checksums=first.skips_own)
         self._plan_members()
         self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: it has still to scan
         self._mirrors: dict[bytes, bytes] = {}  # of large collections, by key (V4)
-        self._timed_runs, self._writes_on_copies = 0, True
+        self._timed_runs = 0
+        self._writes_on_copies = True
 
     def _plan_members(self) -> None:
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
@@ -210,7 +218,8 @@ class _Transaction:
 
     def _contended_groups(self) -> dict[bytes, bool]:
         """Returns those among the named groups, each with whether it will be written."""
-        bucket, named = self._view.bucket, (islice(each.named, LINES_SEEN_MAX) for each in self._members)
+        bucket = self._view.bucket
+        named = (islice(each.named, LINES_SEEN_MAX) for each in self._members)
         groups = self._node.transactions.contended.among(bucket, map(bucket.group_of, chain.from_iterable(named)))
         written = {*map(bucket.group_of, paced_if_many(self._written))} if groups else ()
         return {group: group in written for group in groups}
@@ -218,7 +227,9 @@ class _Transaction:
     # -- attempts
 
     def _try_until_committed(self) -> list[Result]:
-        node, failed, until_ms = self._node, 0, inf
+        node = self._node
+        failed = 0
+        until_ms = inf
         level = self._members[0].step.level
         while True:
             if self._exclusions.are_wanted:
@@ -285,8 +296,10 @@ class _Transaction:
 
     def _wait_for_turn(self, attempt: Attempt) -> None:
         """Further steps may join the batch meanwhile, unless it has exclusions. A script that lists keys may come first."""
-        node, members = self._node, len(self._members)
-        until_ms, phantoms = node.now.now_ms + node.config.request_timeout_ms / 2, node.step_acceptor.phantoms
+        node = self._node
+        members = len(self._members)
+        until_ms = node.now.now_ms + node.config.request_timeout_ms / 2
+        phantoms = node.step_acceptor.phantoms
         while phantoms.watches and not self._listings and node.now.now_ms < until_ms:
             if not phantoms.keeps_back(node.bucket.prefix, node.now.now_ms):
                 break
@@ -301,7 +314,9 @@ class _Transaction:
 
     def _learn_from(self, used: UsedGroups, failure: Failure) -> None:
         """Plans the next run after one that does not count."""
-        lessons, keys, self._written = self._lessons, used.keys(), used.written or self._written
+        lessons = self._lessons
+        keys = used.keys()
+        self._written = used.written or self._written
         lessons.keys = {key: None for each in self._members for key in each.named} | keys
         if self._to_copy or self._members[0].scripts:
             self._to_copy = [*lessons.keys]
@@ -335,7 +350,8 @@ class _Transaction:
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
         """Notes what its scripts write, for their next call."""
         view.task, written = member.task, view.used.written
-        view.on_cluster_port, view.may_mark = member.view.call.client.profile.on_cluster_port, member.may_mark
+        view.on_cluster_port = member.view.call.client.profile.on_cluster_port
+        view.may_mark = member.may_mark
         try:
             result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:

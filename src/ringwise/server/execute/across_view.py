@@ -98,8 +98,11 @@ class AcrossView(GroupView, kw_only=True):
     def run_lines(self, lines: Sequence[Planned], watched: dict[bytes, bytes], protocol: int) -> Result:
         """The replies of other holders are complete only when the run is prepared."""
         # hot path
-        result, room = Result(self._fingerprints(watched) if watched else {}, [], []), REPLIES_BYTES_MAX
-        replies, used, check = result.replies, self.used, self.node.slices.check
+        result = Result(self._fingerprints(watched) if watched else {}, [], [])
+        room = REPLIES_BYTES_MAX
+        replies = result.replies
+        used = self.used
+        check = self.node.slices.check
         for line, function, keys, writes in lines if result.fingerprints == watched else ():
             check()
             self.later = []
@@ -119,7 +122,8 @@ class AcrossView(GroupView, kw_only=True):
     def _run_wide(self, function: Function | None, line: Request, protocol: int) -> bytes:
         """Runs a script, or a command on several groups."""
         keys = self.table.keys_of(line) if self.may_mark and self.table.is_script(line) else ()
-        self._only_key, self._marked = keys[0] if len(keys) == 1 else None, ()
+        self._only_key = keys[0] if len(keys) == 1 else None
+        self._marked = ()
         reply = self.run(function, line, protocol)
         if self._only_key is not None:
             self.marks.update(self._marked)
@@ -145,7 +149,8 @@ class AcrossView(GroupView, kw_only=True):
 
     def begin_script(self) -> AbstractContextManager[None]:
         """Its transaction was admitted before the run."""
-        self.time, self.pending_bytes = None, 0
+        self.time = None
+        self.pending_bytes = 0
         return nullcontext()
 
     def note_time(self) -> None:
@@ -159,7 +164,8 @@ class AcrossView(GroupView, kw_only=True):
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
         # hot path
-        self.arguments, self.protocol = line, protocol
+        self.arguments = line
+        self.protocol = protocol
         _, _, keys, writes = planned(self, self.table, line)
         if self._only_key is not None and function is not None:
             self._note_call(function, line)
@@ -222,7 +228,8 @@ class AcrossView(GroupView, kw_only=True):
         """`given`: for each call, a key and the arguments."""
         if OPERATIONS.get(name := name_of(operation)) is not operation:
             raise OutOfReach(self.bucket)
-        items, kinds = [], kinds_of_changes(self.arguments)
+        items = []
+        kinds = kinds_of_changes(self.arguments)
         for key, *arguments in paced_if_many(given):
             self._records.pop(key, None)
             words = [int(each) if type(each) is bool else each for each in arguments]

@@ -23,7 +23,10 @@ _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _INTEGER_MAX = 2**63 - 1
 
 Unit: TypeAlias = tuple[int, bool]  # of a time: its milliseconds, and whether it counts from now
-EX, PX, EXAT, PXAT = (1000, True), (1, True), (1000, False), (1, False)
+EX = (1000, True)
+PX = (1, True)
+EXAT = (1000, False)
+PXAT = (1, False)
 
 
 def integer_of(
@@ -74,7 +77,8 @@ def check_value(view: View, value: bytes) -> bytes:
 
 def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
     """The limit of a collection. Refuses parts here whose bytes alone are too many, instead of sending them to an owner."""
-    limit, size = view.node.config.collection_limit(view.bucket.has_pages), sum(map(len, parts))
+    limit = view.node.config.collection_limit(view.bucket.has_pages)
+    size = sum(map(len, parts))
     if size > limit:
         raise CollectionTooLarge(size, limit, noun)
     if size > WHOLE_BYTES and size > (at_once := view.node.config.collection_limit(False)):

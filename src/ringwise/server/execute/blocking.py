@@ -110,8 +110,12 @@ class Blocked(ReplySink):
 
     def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
         self.client = call.client
-        self._function, self._call, self._undo = function, call, wait.undo
-        self.keys, self._wait_for, self.takes = list(wait.keys), wait, wait.undo is not None
+        self._function = function
+        self._call = call
+        self._undo = wait.undo
+        self.keys = list(wait.keys)
+        self._wait_for = wait
+        self.takes = wait.undo is not None
         self._end_ms = call.node.now.now_ms + wait.timeout_ms
         if QUIET_MS <= wait.timeout_ms < inf:
             self._end_ms += -self._end_ms % TIMEOUT_GRID_MS
@@ -142,7 +146,8 @@ class Blocked(ReplySink):
             self._call.node.forwarding.receipts.queues.add(self.bucket.number)
 
     def _joins_quiet_lines(self) -> bool:
-        wait, node = self._wait_for, self._call.node
+        wait = self._wait_for
+        node = self._call.node
         if wait.set_ends is not None:
             self._asks_for_ends = node.waiters.add_at_ends(self, partial(self._take_ends, wait.set_ends))
             return self._asks_for_ends
@@ -237,7 +242,8 @@ class Blocked(ReplySink):
 
     def check_rights(self) -> None:
         """Its user has other rules now."""
-        call, rights = self._call, self.client.login.rights
+        call = self._call
+        rights = self.client.login.rights
         if (denial := rights.denial(call.command, call.arguments, self.bucket.label)) is not None:
             self.end(error(NotAllowed(denial.text(rights.name)).reply()))
 
@@ -248,7 +254,8 @@ class Blocked(ReplySink):
         """It has a reply. Returns the call that gets it."""
         if self.is_waiting:
             self._call.node.waiters.remove(self)
-        has_waited, self.is_waiting = self.is_waiting, False
+        has_waited = self.is_waiting
+        self.is_waiting = False
         self.client.replies.set_blocked(None)
         tracker = self.client.tracker
         if tracker is not None and has_waited and tracker.has_tracked_last and self._call.command.only_reads:

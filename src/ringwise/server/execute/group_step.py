@@ -82,7 +82,8 @@ class Result(NamedTuple):
     later: list[list[Request]]  # by line: commands for the node of the client to run
 
 
-_TASK, _RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
+_TASK = msgpack.Decoder(Task)
+_RESULT = msgpack.Decoder(Result)
 PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, and of no reply
 
 
@@ -129,7 +130,8 @@ class GroupView(View):
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
         """Returns the reply to a command."""
         # hot path
-        self.arguments, self.protocol = line, protocol
+        self.arguments = line
+        self.protocol = protocol
         values = None
         if function is not None and function.chooses_level:
             try:
@@ -218,7 +220,9 @@ class GroupView(View):
     def begin_script(self) -> AbstractContextManager[None]:
         """Within the result, it may take a Lua state."""
         if self.time or self.pending_bytes:
-            self.time, self.pending_bytes, self._record_bytes = None, 0, {}
+            self.time = None
+            self.pending_bytes = 0
+            self._record_bytes = {}
         return self.node.scripts.on_groups
 
 
@@ -243,7 +247,8 @@ class GroupStep(WideStep):
     def decides(self) -> bool:
         """Of very many lines, it looks only at the names."""
         # hot path
-        task, lines = self.task, self.task.lines
+        task = self.task
+        lines = self.task.lines
         if task.only_reads or task.watched or task.is_several:
             return bool(lines) and not task.only_reads
         is_long = len(lines) > PARSED_LINES_MAX
@@ -274,7 +279,8 @@ class GroupStep(WideStep):
         return parts
 
     def run_in(self, drafts: Drafts) -> bytes:
-        task, mark = self.task, drafts.mark()
+        task = self.task
+        mark = drafts.mark()
         now_ms = (
             drafts.now_ms if drafts.now_ms > task.sent_ms else task.sent_ms
         )  # by neither clock does a lock end early
@@ -288,7 +294,9 @@ class GroupStep(WideStep):
             {key: fingerprint_of(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         )
         replies: list[bytes] = []
-        room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
+        room = REPLIES_BYTES_MAX
+        later = []
+        slices = self._node.slices
         if task.only_reads:
             room = REPLY_BYTES_MAX
             if task.is_optional and len(task.lines) == 1 and not task.publishes:

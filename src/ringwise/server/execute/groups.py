@@ -19,7 +19,9 @@ def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
 
 def keys_of_step(call: Call) -> list[bytes]:
     """The keys of a command, if it runs as one step on their group; else none."""
-    bucket, command, line = call.node.bucket, call.command, call.arguments
+    bucket = call.node.bucket
+    command = call.command
+    line = call.arguments
     if not (bucket.grouped or (command.keys[1] != 1 and HASHTAG in b"".join(command.keys_of(line)))):
         return []
     if len(line) > ARGUMENTS_MAX or bucket.merge or command.group == "ringwise":

@@ -29,7 +29,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 # Of one command that can do without a step, and otherwise goes to another node in one frame.
-ARGUMENTS_MAX, BYTES_MAX = 2_000, 8 * 1024 * 1024
+ARGUMENTS_MAX = 2_000
+BYTES_MAX = 8 * 1024 * 1024
 _FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | None])
 
 

@@ -59,7 +59,8 @@ def array_reply(header: bytes, count: int, elements: Iterable[bytes], stored_byt
 
 def _piece(elements: Iterator[bytes], first: bytes = b"") -> bytes:
     # hot path
-    parts, size = [first], len(first)
+    parts = [first]
+    size = len(first)
     for each in islice(elements, PIECE_ELEMENTS):
         parts.append(each)
         if (size := size + len(each)) >= PIECE_BYTES:
@@ -89,7 +90,8 @@ def joined(reply: Pieces) -> bytes:
 
 def within_limit(strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
     """Raises OverLimit as soon as they are too much for a whole reply."""
-    found, size = [], -uncounted_bytes
+    found = []
+    size = -uncounted_bytes
     for each in strings:
         found.append(each)
         if each and (size := size + len(each)) > REPLY_BYTES_MAX:
@@ -128,7 +130,8 @@ class LongReply:
     """Answers a call with some parts: encoded bytes, pieces, or tickets."""
 
     def __init__(self, call: Call, parts: Sequence[bytes | Pieces]) -> None:
-        self._call, self._client = call.for_long_reply(), call.client
+        self._call = call.for_long_reply()
+        self._client = call.client
         self._stored_bytes = 0
         self._parts = deque(map(self._opened, parts))
         self._collected: list[bytes] = []
@@ -144,7 +147,8 @@ class LongReply:
         return node.kept_replies.open(ticket, lambda: bool(self._parts) and not self._client.transport.gone)
 
     def send(self) -> None:
-        call, client = self._call, self._client
+        call = self._call
+        client = self._client
         # The slot of a command in a MULTI does not go straight to the client.
         batch = call.batch if isinstance(call.batch, ReplyBatch) and call.batch in client.replies.batches else None
         if client.transport.gone or (batch is not None and isinstance(batch.replies, Muted)):

@@ -162,7 +162,9 @@ class Options:
     def read(cls, view: View | Call, values: list[Any], at: int, is_last: bool = True) -> None:
         """Unless they are last, the options end before the first unknown word."""
         # hot path
-        options, end, size = cls(), at, len(values)
+        options = cls()
+        end = at
+        size = len(values)
         said: dict[str, bytes] = {}
         while end < size and (known := cls._words.get(word := values[end].upper())):
             name, width, meaning, marks = known
@@ -184,7 +186,8 @@ class Options:
             elif AnyOf in marks:
                 meaning |= getattr(options, name)
             setattr(options, name, (*getattr(options, name), meaning) if REPEATED in marks else meaning)
-            said[name], end = word, end + 1 + following
+            said[name] = word
+            end = end + 1 + following
         if is_last and end < size:
             raise CommandError(cls.refusal(view, values[end]))
         values[at:end] = (options,)
@@ -194,14 +197,17 @@ class Parser:
     """Of the command line for `body`. If there is a `prepare`, the line is for that, and it returns the arguments of `body`."""
 
     def __init__(self, body: Callable[..., object], prepare: Callable[..., Sequence[Any]] | None) -> None:
-        self._prepare, parameters = prepare, _parameters(prepare or body)
+        self._prepare = prepare
+        parameters = _parameters(prepare or body)
         marked = [(at, each, _unwrapped(each.annotation)[1]) for at, each in enumerate(_parameters(body))]
         self._members = [each for each in marked if MEMBER in each[2] or MEMBER_PAIRS in each[2]]
         rest = parameters.pop() if parameters and parameters[-1].kind is Parameter.VAR_POSITIONAL else None
-        self._count, self._rest = len(parameters), _converter(rest.annotation) if rest else None
+        self._count = len(parameters)
+        self._rest = _converter(rest.annotation) if rest else None
         # The table has checked that the words are there up to the first parameter that needs a reader.
         self._plain = next((at for at, each in enumerate(parameters) if not _is_plain(each)), self._count)
-        plain, others = parameters[: self._plain], parameters[self._plain :]
+        plain = parameters[: self._plain]
+        others = parameters[self._plain :]
         self._converters = [(at, convert) for at, each in enumerate(plain) if (convert := _converter(each.annotation))]
         self._readers = [
             (at, _reader(each.annotation, each.default, at == self._count - 1 and not rest))

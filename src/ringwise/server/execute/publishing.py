@@ -32,7 +32,8 @@ def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
 
 def exclude_publishers(view: PlanView, key: bytes, exclusion: int) -> Leave:
     """It waits for the earlier commands of the connection, too, whose messages and writes come first."""
-    call, level = view.call, LOCAL_QUORUM if exclusion == AMONG_LOCAL else QUORUM
+    call = view.call
+    level = LOCAL_QUORUM if exclusion == AMONG_LOCAL else QUORUM
     wait(partial(call.client.replies.after_earlier, call.batch, call.index))
     leave: Leave = wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
     return leave
@@ -47,7 +48,8 @@ class StepExclusions:
 
     def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
         """`groups`: some that it is likely to publish on."""
-        self._node, self._bucket = view.node, view.bucket
+        self._node = view.node
+        self._bucket = view.bucket
         self._wanted = set(groups)  # before it takes any group
         self._held: dict[bytes, Callable[[], None]] = {}  # with the call that ends each
         self._term = 0  # it grows when all are given up, so that a late grant is handed back
@@ -75,7 +77,9 @@ class StepExclusions:
 
     def leave(self, published: Sequence[Request] = ()) -> None:
         """Ends all, as soon as the nodes of the subscribers have these messages."""
-        ends, self._held, self._term = [*self._held.values()], {}, self._term + 1
+        ends = [*self._held.values()]
+        self._held = {}
+        self._term += 1
         if published:
             self._node.pubsub.after_delivery(channels_of(published), partial(self._end, ends))
         else:
@@ -89,7 +93,9 @@ class StepExclusions:
 
     def _enter(self, groups: list[bytes], may_queue: bool, then: Callable[[], None]) -> None:
         """Calls `then` once: when it has them all, or one is queued that must not be."""
-        term, awaited, calls = self._term, set(groups), [then]
+        term = self._term
+        awaited = set(groups)
+        calls = [then]
 
         def go_on() -> None:
             if calls:

@@ -83,7 +83,8 @@ class ForwardedQuery(Query, kw_only=True):
         return ForwardedQuery(QUERY, node=node, function=function, line=line, protocol=protocol, form=form)
 
     def begin(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        node, run = self.node.view(bucket), _Run(self, key, bucket, sink, index)
+        node = self.node.view(bucket)
+        run = _Run(self, key, bucket, sink, index)
         if self.form == ON_COPIES:
             node.reads.get(key, level, run, 0, bucket, raw=True)
         elif bucket.grouped and not (level.linearizable or bucket.merge):
@@ -114,9 +115,11 @@ class _Run(Struct, Sink, eq=False):
         self._sink.failed(self._index, error)
 
     def found(self, index: int, record: bytes) -> None:
-        asked, wall_ms = self._query, self._query.node.now.wall_ms
+        asked = self._query
+        wall_ms = self._query.node.now.wall_ms
         record = state_of(record) if asked.form == ON_COPIES else record
-        node, records = asked.node.view(self._bucket), {self._key: record}
+        node = asked.node.view(self._bucket)
+        records = {self._key: record}
         node.fibers.start(
             self._answer,
             ReadView(node, asked.line, asked.protocol, self._bucket, wall_ms, wall_ms, records, self._is_sloppy),

@@ -79,7 +79,8 @@ class Renaming(NamedTuple):
         to = self.to
 
         def next_changes() -> list[Change]:
-            some, size = [], 0
+            some = []
+            size = 0
             for change in islice(changes, CHANGES_AT_ONCE):
                 some.append(change)
                 if (size := size + change.size) > to.config.frame_bytes_max:

@@ -84,8 +84,11 @@ class ReadFunction(Function):
 
 def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather] = Gather) -> Value:
     """Equal reads of one key in one turn share their reply (B5)."""
-    call, clients = view.call, view.call.client.clients
-    keys, cache, of_step = call.command.keys_of(call.arguments), clients.replies, keys_of_step(call)
+    call = view.call
+    clients = view.call.client.clients
+    keys = call.command.keys_of(call.arguments)
+    cache = clients.replies
+    of_step = keys_of_step(call)
     view.needed = OWN_COPY
     try:
         if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
@@ -111,7 +114,9 @@ def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[
             _fetch_again(view, fault, function.members(values))
             encoded = view.at_length(_encoded_reply, view, function, values)
         if shared and cache.in_use and isinstance(encoded, bytes) and not view.is_random:
-            cache.answered, cache.question, cache.reply = shared, question, encoded
+            cache.answered = shared
+            cache.question = question
+            cache.reply = encoded
     for number, key in enumerate(keys if call.command.only_reads else (), 1):
         if not number % READS_AT_ONCE:
             view.pause()
@@ -184,7 +189,8 @@ class StepFunction(Function):
 
     def __call__(self, call: Call) -> None:
         # hot path
-        node, line = call.node, call.arguments
+        node = call.node
+        line = call.arguments
         wall_ms = node.now.wall_ms
         view = View(node, line, call.client.protocol, node.bucket, wall_ms, wall_ms, NO_RECORDS)
         values = self.parse(view)
@@ -227,8 +233,11 @@ class StepFunction(Function):
 
     def _in_parts(self, view: PlanView, members: Members, first: int) -> Value:
         """Each part has a deadline of its own, and other clients may see the first members before the last ones are there."""
-        line, width, total = view.arguments, members.width, 0
-        key, count = line[1], (len(line) - first) // width
+        line = view.arguments
+        width = members.width
+        total = 0
+        key = line[1]
+        count = (len(line) - first) // width
         for at in range(0, count, MEMBERS_AT_ONCE):
             shorter = line[:first] + line[first + at * width : first + (at + MEMBERS_AT_ONCE) * width]
             with after_writes(at, f"of {count} members were written"):
@@ -274,7 +283,8 @@ class PlanFunction(Function):
             self._begin(view, values)
 
     def _begin(self, view: PlanView, values: Sequence[Any]) -> None:
-        call, command = view.call, view.call.command
+        call = view.call
+        command = view.call.command
         if self.step_if(*values) or (self.long_if(*values) and call.is_queued):
             is_brief = len(call.arguments) <= self.brief_arguments_max
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values), is_brief)
@@ -374,4 +384,6 @@ class _Declaration:
         return partial(self._shape, **fields) if body is None else self._shape(body, **fields)
 
 
-read, step, plan = _Declaration(ReadFunction), _Declaration(StepFunction), _Declaration(PlanFunction)
+read = _Declaration(ReadFunction)
+step = _Declaration(StepFunction)
+plan = _Declaration(PlanFunction)

@@ -37,7 +37,8 @@ class SharedStep(Sink):
     """Of the first `count` of some requests. No update of their connection is under way."""
 
     def __init__(self, client: Client, table: CommandTable, requests: Sequence[Request]) -> None:
-        self._client, self._table = client, table
+        self._client = client
+        self._table = table
         self._commands: list[Command] = []
         self._lines: list[Request] = []
         self._keys: dict[bytes, None] = {}
@@ -50,7 +51,8 @@ class SharedStep(Sink):
 
     def _add(self, line: Request) -> bool:
         # hot path
-        client, command = self._client, self._table.find(line[0])
+        client = self._client
+        command = self._table.find(line[0])
         if (
             command is None
             or command.only_reads
@@ -98,7 +100,9 @@ class SharedStep(Sink):
 
     def begin(self, began_ms: float, done: Callable[[list[bytes] | None], None]) -> None:
         """Its first command was taken up at `began_ms`. `done` gets the replies, or None if the step was refused."""
-        client, node, key = self._client, self._client.node, next(iter(self._keys))
+        client = self._client
+        node = self._client.node
+        key = next(iter(self._keys))
         self._done = done
         self._began_ms = began_ms
         if self.crosses:
@@ -148,7 +152,9 @@ class SharedStep(Sink):
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
     """If the command behind that at `start` would have to wait for it."""
     # hot path
-    node, first, second = client.node, requests[start], requests[start + 1]
+    node = client.node
+    first = requests[start]
+    second = requests[start + 1]
     if len(first) < 2 or len(second) < 2:
         return None
     if not (first[1] == second[1] or table.is_script(first) or (node.bucket.grouped and _may_be_forwarded(node))):

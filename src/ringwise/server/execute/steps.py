@@ -82,9 +82,15 @@ def _with_majority(view: PlanView, step: Lines) -> Result:
 
 
 def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool = True) -> Result:
-    call, node, keys, lines, writes, messages = view.call, view.node, step.keys, step.lines, step.writes, step.messages
+    call = view.call
+    node = view.node
+    keys = step.keys
+    lines = step.lines
+    writes = step.writes
+    messages = step.messages
     level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
-    key, needed = keys[0] if keys else b"", AMONG_LOCAL if messages else step.exclusion
+    key = keys[0] if keys else b""
+    needed = AMONG_LOCAL if messages else step.exclusion
     exclusion = NO_EXCLUSION if needed == NO_EXCLUSION else exclusion_for(call, level, needed)
     task = Task(
         key, len(keys) > 1, view.protocol, view.now_ms, lines, step.watched, step.is_optional, exclusion, bool(messages)
@@ -95,7 +101,8 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
     task.only_reads = not (writes or any(map(call.table.is_script, lines)))
     if writes and not call.updating:
         call.begin_update(keys)
-    leave, may_repeat = None, not writes
+    leave = None
+    may_repeat = not writes
     while True:
         if task.exclusion != NO_EXCLUSION and leave is None:
             leave = exclude_publishers(view, key, task.exclusion)
@@ -118,7 +125,8 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
             break
         if leave is not None:
             leave(())
-        leave, task.exclusion = None, exclusion_for(call, level, outcome[1])
+        leave = None
+        task.exclusion = exclusion_for(call, level, outcome[1])
     result = result_of(outcome)
     try:
         step.publish(result)

@@ -93,8 +93,12 @@ class UsedGroups:
     def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool, mirrors: dict[bytes, bytes]) -> None:
         """`mirrors` has those that earlier runs have made, by their keys, and gets the new ones."""
         self._mirrors = mirrors
-        self._view, self._node, self._attempt, self._group_of = view, view.node, attempt, view.bucket.group_of
-        self.copies, self._writes_on_copies = attempt.begin_run(), writes_on_copies
+        self._view = view
+        self._node = view.node
+        self._attempt = attempt
+        self._group_of = view.bucket.group_of
+        self.copies = attempt.begin_run()
+        self._writes_on_copies = writes_on_copies
         self._on_copies = ItemView.of(view.call.table, view.node, self.copies)
         self.groups: dict[bytes, bool] = {}  # Each name has whether the group is written, or so its commands say.
         self.written: dict[bytes, None] = {}
@@ -105,7 +109,9 @@ class UsedGroups:
     def prefetch(self, keys: Collection[bytes], with_copies: bool = True) -> None:
         """To wait for them one by one would be slow."""
         # hot path
-        attempt, records, by_holder = self._attempt, self.copies.records, defaultdict[NodeId, list[bytes]](list)
+        attempt = self._attempt
+        records = self.copies.records
+        by_holder = defaultdict[NodeId, list[bytes]](list)
         for key in paced_if_many(keys):
             if key not in records:
                 by_holder[attempt.holder_of(key)].append(key)
@@ -122,10 +128,13 @@ class UsedGroups:
     def place_of(self, keys: Sequence[bytes], writes: bool) -> ItemView | _Distant:
         """Notes the use of some keys of one group. Returns the view of this node's part, if that has them."""
         # hot path
-        key, groups = keys[0], self.groups
-        name, holder = self._group_of(key), self._attempt.holder_of(key)
+        key = keys[0]
+        groups = self.groups
+        name = self._group_of(key)
+        holder = self._attempt.holder_of(key)
         if writes:
-            groups[name], self._written_at[holder] = True, key
+            groups[name] = True
+            self._written_at[holder] = key
             for each in keys:
                 self.written[each] = None
         elif name not in groups:
@@ -141,7 +150,8 @@ class UsedGroups:
 
     def run(self, uses: Sequence[Use], on_copies: bool = True) -> list[bytes]:
         """Returns the replies to some items, which depend on no reply among them."""
-        replies, due = list[bytes](), dict[bytes, _Distant]()
+        replies = list[bytes]()
+        due = dict[bytes, _Distant]()
         self.prefetch([key for keys, _, _ in uses for key in keys], on_copies)
         for keys, item, writes in paced_if_many(uses):
             if isinstance(place := self.place_of(keys, writes), ItemView):
@@ -171,7 +181,8 @@ class UsedGroups:
     def read(self, keys: Sequence[bytes], is_whole: bool) -> dict[bytes, bytes]:
         """Their records, with the changes so far. Unless `is_whole`, a large collection at another node is an outline."""
         self.prefetch(keys)
-        found, asked = {}, []
+        found = {}
+        asked = []
         for key in paced_if_many(keys):
             if isinstance(place := self.place_of([key], False), ItemView):
                 found[key] = place.read(key)
@@ -207,7 +218,8 @@ class UsedGroups:
 
     def _mirror_after_changes(self, key: bytes) -> bytes | None:
         """Returns the mirror of an earlier run with the holder's later changes, or None. An owner has its own record instead."""
-        node, bucket = self._node, self._view.bucket
+        node = self._node
+        bucket = self._view.bucket
         slot = bucket.slot_of(key)
         if key not in self._mirrors or node.topology.stores(node.id, slot):
             return None
@@ -227,7 +239,8 @@ class UsedGroups:
         # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):
-            order, key = orders[group.holder], next(iter(group.keys))
+            order = orders[group.holder]
+            key = next(iter(group.keys))
             order.keys += group.keys if is_last else (key,)
             if group.is_on_copies and not self.groups[group.name]:
                 group.unsent = []
@@ -239,7 +252,8 @@ class UsedGroups:
         # hot path
         replies = {holder: iter(report.replies) for holder, report in reports.items()}
         for group in paced_if_many(groups):
-            unsent, group.unsent = group.unsent, []
+            unsent = group.unsent
+            group.unsent = []
             for each in unsent:
                 reply = next(replies[group.holder])
                 if not each.seed:
@@ -268,7 +282,9 @@ class UsedGroups:
 
     def has_existed(self, key: bytes) -> bool | None:
         """Says whether it did before the run, or None unless this node has seen a record that was checked."""
-        own, group, record = self._attempt.own, self._distant.get(self._group_of(key)), self.copies.records.get(key)
+        own = self._attempt.own
+        group = self._distant.get(self._group_of(key))
+        record = self.copies.records.get(key)
         if own is not None and key in own.copies.drafts:
             record = own.copies.rows[key][2]
         elif group is None or key not in group.keys:

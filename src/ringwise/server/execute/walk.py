@@ -17,7 +17,8 @@ from ringwise.server.execute.call import Call
 PAGE_NAMES = 256  # about two milliseconds of a turn
 SPARSE_PAGES = 4  # A key that does not match costs at most a quarter as much.
 # A reply is built in memory; clients that want more keys read them in pages.
-KEYS_MAX, KEYS_BYTES_MAX = 100_000, 32 * 1024 * 1024
+KEYS_MAX = 100_000
+KEYS_BYTES_MAX = 32 * 1024 * 1024
 
 
 @dataclass
@@ -48,7 +49,8 @@ class Walk:
             )
         else:
             call.hold_back_others()
-        names, level = names or self.names_max, self.level or call.level
+        names = names or self.names_max
+        level = self.level or call.level
         page: Page = wait(
             partial(call.node.scan, self.cursor, names, level, names_only=names_only, pattern=self.pattern)
         )
@@ -58,7 +60,8 @@ class Walk:
 
 
 def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> list[bytes]:
-    matching, walk = list[bytes](), Walk(call, level=level, pattern=checked_pattern(pattern))
+    matching = list[bytes]()
+    walk = Walk(call, level=level, pattern=checked_pattern(pattern))
     size = 0
     while page := walk.page():
         matching += (found := [key for key, _ in page.found])

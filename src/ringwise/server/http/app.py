@@ -96,7 +96,8 @@ class App:
         if inner.startswith(KEYS + "/"):
             inner, key = KEY, inner[len(KEYS) + 1 :]
         else:
-            inner, key = percent_decoded(inner).decode("utf-8", "replace"), ""
+            inner = percent_decoded(inner).decode("utf-8", "replace")
+            key = ""
         methods = self._served.get(inner)
         if methods is None or (bucket and not inner.startswith(ABOUT_KEYS)):
             raise Refusal(

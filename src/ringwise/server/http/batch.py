@@ -59,7 +59,8 @@ async def _result(
         reply, status = await reply_to(record_of(outcome))
     except (Refusal, Failure) as error:
         refusal = refusal_of(error)
-        reply, status = refusal.body(), refusal.status
+        reply = refusal.body()
+        status = refusal.status
     return {**key_json(key), "status": status, **reply}
 
 

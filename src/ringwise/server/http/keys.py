@@ -63,7 +63,8 @@ SCANS_MAX = 8
 
 async def put(operations: Operations, request: Request) -> Answer:
     config = operations.node.config
-    key, level = key_of(request.key, config), level_of(request, operations.node)
+    key = key_of(request.key, config)
+    level = level_of(request, operations.node)
     write = write_of(request, operations.node.bucket.context_key(key), config, operations.node.now.wall_ms)
     if has_conditions(request):
         level = operations.node.bucket.conditional(level)
@@ -81,7 +82,8 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
     record = await operations.get(key, level)
     siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     etag = etag_of(siblings) if siblings else ""
-    wanted, unwanted = request.headers.get("If-Match"), request.headers.get("If-None-Match")
+    wanted = request.headers.get("If-Match")
+    unwanted = request.headers.get("If-None-Match")
     if (wanted is not None and not matches(wanted, etag)) or (unwanted is not None and matches(unwanted, etag)):
         state = f"its ETag is {etag}" if etag else "it does not exist"
         raise Refusal(412, "condition_not_met", f"the key is not as the request wants it: {state}; nothing was changed")
@@ -104,10 +106,12 @@ def written(operations: Operations, record: bytes, key: bytes, write: Write) -> 
 
 async def get(operations: Operations, request: Request) -> Answer:
     config = operations.node.config
-    key, raw = key_of(request.key, config), flag_of(request, "raw")
+    key = key_of(request.key, config)
+    raw = flag_of(request, "raw")
     level = level_of(request, operations.node)
     siblings, seen = await visible(operations, await operations.get(key, level), key, level)
-    wall_ms, token = operations.node.now.wall_ms, seen["context"]
+    wall_ms = operations.node.now.wall_ms
+    token = seen["context"]
     headers = {"ETag": etag_of(siblings), "Vary": "Accept"}
     if len(token) <= CONTEXT_HEADER_BYTES_MAX:
         headers[CONTEXT_HEADER] = token
@@ -170,7 +174,8 @@ def _raw(sibling: Sibling, request: Request, headers: dict[str, str], wall_ms: i
 async def delete(operations: Operations, request: Request) -> Answer:
     """As RW.DEL: without a context it deletes what a read at this level returns."""
     config = operations.node.config
-    key, level = key_of(request.key, config), level_of(request, operations.node)
+    key = key_of(request.key, config)
+    level = level_of(request, operations.node)
     context = context_of(context_header(request), operations.node.bucket.context_key(key))
     deletion = structs.replace(DELETE, context=context)
     if has_conditions(request):

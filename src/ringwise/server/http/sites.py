@@ -25,7 +25,8 @@ class Sites:
 
     def check(self, method: str, headers: Mapping[str, str]) -> None:
         """Raises Refusal for a request that a foreign page may have sent."""
-        host, origin = headers.get("Host", ""), headers.get("Origin")
+        host = headers.get("Host", "")
+        origin = headers.get("Origin")
         if host and not self._insecure:
             name, address = _name_and_address(host)
             if address is None and not self._is_own(name):  # nobody can rebind an address

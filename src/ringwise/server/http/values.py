@@ -130,7 +130,8 @@ def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: st
     value, content_type = _value(put)
     if put.context == "":
         raise Refusal(400, "bad_context", "the context is empty; leave it out, or pass the context of a read")
-    flags, ttl = 0 if put.flags is UNSET else int(put.flags), None if put.ttl is UNSET else put.ttl
+    flags = 0 if put.flags is UNSET else int(put.flags)
+    ttl = None if put.ttl is UNSET else put.ttl
     write = _checked(value, content_type, flags, ttl, config, wall_ms)
     return _with_context(write, context_of(token if put.context is UNSET else put.context, key), put.if_current)
 

@@ -56,7 +56,8 @@ class SlowLog:
         if (now_ms := self.clock_ms()) - began_ms >= LONG_TURN_MS:
             self._long_turns.append((began_ms, now_ms))
         is_on = self.slower_than_us >= 0 and self._paid_ms <= now_ms
-        self.before_ms, self._room = inf if is_on else -inf, ENTRIES_A_TURN
+        self.before_ms = inf if is_on else -inf
+        self._room = ENTRIES_A_TURN
 
     def is_slow(self, began_ms: float) -> bool:
         if self.before_ms == inf:
@@ -94,7 +95,8 @@ class SlowLog:
         self._last_id += 1
         entries = self.private if is_private else self.entries
         entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name, user))
-        self._room, self._paid_ms = self._room - 1, max(self._paid_ms, self._now_ms - BURST_MS) + ENTRY_MS
+        self._room -= 1
+        self._paid_ms = max(self._paid_ms, self._now_ms - BURST_MS) + ENTRY_MS
         if not self._room:
             self.before_ms = -inf
 

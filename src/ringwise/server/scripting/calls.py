@@ -30,7 +30,10 @@ class ScriptCalls:
 
     def __init__(self, view: GroupView, may_write: bool, may_grow: bool, hold: Callable[[int], None]) -> None:
         """`may_grow`: also if its first write adds data. As in Redis, a script that has written is not stopped halfway (S11)."""
-        self._view, self._may_write, self._may_grow, self._hold = view, may_write, may_grow, hold
+        self._view = view
+        self._may_write = may_write
+        self._may_grow = may_grow
+        self._hold = hold
         user = view.task.user
         self._rights = (rights_of(view.node.topology.document, user) or OF_NOBODY) if user else None
         self.has_written = False  # or has tried to
@@ -111,16 +114,19 @@ def _select(view: GroupView, line: Request) -> Value:
 
 
 def _keys(view: GroupView, line: Request) -> Value:
-    matches, keys = matcher_of(line[1]), view.listed(line[1])
+    matches = matcher_of(line[1])
+    keys = view.listed(line[1])
     return [key for key in keys if matches is None or matches(key)]
 
 
 def _scan(view: GroupView, line: Request) -> Value:
     """One page has all keys."""
-    cursor, options = cursor_of(line[1]), ScanOptions.of(view, line[2:])
+    cursor = cursor_of(line[1])
+    options = ScanOptions.of(view, line[2:])
     keys = [] if cursor else [*filter(matcher_of(options.match), view.listed(options.match))]
     if options.type:
-        function, wanted = function_of(view.table, [b"TYPE"]), f"+{options.type}\r\n".encode()
+        function = function_of(view.table, [b"TYPE"])
+        wanted = f"+{options.type}\r\n".encode()
         keys = [key for key in keys if view.run(function, [b"TYPE", key], 2) == wanted]
     return [b"0", [*keys]]
 

@@ -43,7 +43,9 @@ def _has_the_form(table: CommandTable, text: bytes) -> bool:
     aliases = {name for name, _ in _ALIAS.findall(code)}
 
     def without_its_key(call: re.Match[bytes]) -> bytes:
-        command, key, is_last = table.find(call[1]), call[2] or b"", call[3] == b")"
+        command = table.find(call[1])
+        key = call[2] or b""
+        is_last = call[3] == b")"
         if command is None:
             return call[0]
         is_named = key in aliases or key.endswith(b"]")

@@ -58,7 +58,8 @@ class ScriptFunction(Function):
     def __call__(self, call: Call) -> None:
         """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no fiber here."""
         # hot path
-        node, line = call.node, call.arguments
+        node = call.node
+        line = call.arguments
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
             line, key = [line[0], text, *line[2:]], line[3]
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
@@ -122,7 +123,8 @@ def _held_back_if_long(view: PlanView, work: Callable[[], T]) -> T:
 def _as_step(
     view: PlanView, line: Request, keys: list[bytes], crosses: bool = False, exclusion: int = NO_EXCLUSION
 ) -> Value:
-    call, writes = view.call, not view.call.command.only_reads
+    call = view.call
+    writes = not view.call.command.only_reads
     if not call.updating and (not keys or HASHTAG in keys[0]):
         call.hold_back_others()
     step = Lines(
@@ -163,7 +165,9 @@ class _Usual(Struct, Sink):
 
 def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Value:
     """The step begins here, without a reservation. If it needs a key, it begins again on the group of that one."""
-    call, node, bucket = view.call, view.node, view.bucket
+    call = view.call
+    node = view.node
+    bucket = view.bucket
     task = Task(b"", False, view.protocol, view.now_ms, [line], {}, False)  # without a key, it follows no other step
     step = GroupStep.of(node, call.table, task.of_client(call.client))
     try:
@@ -183,7 +187,8 @@ def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Val
 
 def _answer(call: Call, line: Request, may_have_published: bool, result: Result) -> None:
     """Its messages must not overtake those of an earlier script, even if it has excluded nobody."""
-    (reply,), (later,) = result.replies, result.later
+    (reply,) = result.replies
+    (later,) = result.later
     if later or may_have_published:
         call.node.scripts.note_run(line[1], bool(later))
     if not later:

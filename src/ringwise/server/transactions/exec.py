@@ -99,7 +99,8 @@ class Transaction(ReplySink):
 
     def _begin(self, positions: list[int], then: Work) -> None:
         """A piece of several commands has a call of its own, with a negative index."""
-        client, call = self.client, self._call
+        client = self.client
+        call = self._call
         if len(positions) == 1:
             self._under_way[at := positions[0]] = positions, then
             call.table.run(client, self.requests[at], client.level, self, at, Order())
@@ -142,7 +143,8 @@ class Transaction(ReplySink):
 
 def exec_(call: Call) -> None:
     client = call.client
-    queue, watched = client.multi.queue, client.multi.watch
+    queue = client.multi.queue
+    watched = client.multi.watch
     if queue is None:
         # Libraries that send a whole batch at once show this error rather than MULTI's.
         raise CommandError("ERR EXEC without MULTI" if client.clients.multi else EXEC_SWITCHED_OFF)

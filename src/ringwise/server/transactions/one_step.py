@@ -60,7 +60,9 @@ class OneStep:
 
     def __init__(self, call: Call, watch: Watch | None, commands: Sequence[Request], is_all: bool) -> None:
         """It may pause. Unless it `is_all` of a MULTI, it stays within its group."""
-        self._call, self._watch, self._commands = call, watch, commands
+        self._call = call
+        self._watch = watch
+        self._commands = commands
         self._must_be_one = watch is not None or call.node.bucket.rules.atomic  # It does so at any level and size.
         self._may_cross = may_cross(call.client) if watch else is_all and not call.node.bucket.grouped
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
@@ -90,16 +92,15 @@ class OneStep:
 
     def _add(self, position: int, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
-        client, table = self._call.client, self._call.table
+        client = self._call.client
+        table = self._call.table
         if position >= UNTIMED_MAX:
             client.node.slices.check()
         level, line = parts_of_at(client, table, line) if line[0].lower() == b"rw.at" else (self._level, line)
         command = table.find(line[0])
         assert command is not None, "or it would not have been queued"
-        function, keys = (
-            command.handler if isinstance(command.handler, Function) else function_of(table, line),
-            command.keys_of(line),
-        )
+        function = command.handler if isinstance(command.handler, Function) else function_of(table, line)
+        keys = command.keys_of(line)
         if function is None:
             return not keys and self._add_without_keys(command, position, line)
         if command.is_script and keys:  # it may name keys that it does not use. If it uses them, it is no step
@@ -129,7 +130,8 @@ class OneStep:
         """SCRIPT LOAD runs after the step, so a script that an earlier line loads is taken as if it came with EVAL."""
         assert isinstance(function, ScriptFunction)
         if function.by_digest and (text := self._loaded.get(line[1].lower())) is not None:
-            function, line = scripts.eval_, [line[0], text, *line[2:]]
+            function = scripts.eval_
+            line = [line[0], text, *line[2:]]
         return function.with_text(self._call.client, line)
 
     def _common_level(self) -> Level:
@@ -145,7 +147,8 @@ class OneStep:
         else:
             self._loads |= command.is_script
         if command.name == "time":
-            self._lines[position], self._has_script = _TIME, True
+            self._lines[position] = _TIME
+            self._has_script = True
             self._names.append(command.name)
         elif command.name == "rw.consistency":
             with suppress(Failure):  # which will be its reply
@@ -163,8 +166,13 @@ class OneStep:
 
     def run(self, view: PlanView) -> Known | None:
         """Returns the replies of the commands that have run, or None if a watched key has changed. Raises a Failure or Cut."""
-        node, watch, lines, keys, needs = self._call.node, self._watch, self._lines, self._possible, self._needs
-        level, grouped = needs.level, node.bucket.grouped
+        node = self._call.node
+        watch = self._watch
+        lines = self._lines
+        keys = self._possible
+        needs = self._needs
+        level = needs.level
+        grouped = node.bucket.grouped
         self._may_cross &= self._must_be_one or has_majority(level)
         self._check()
         if watch is None and (not lines or (len(lines) + len(self._messages) < 2 and self._groups < 2)):
@@ -191,7 +199,8 @@ class OneStep:
 
     def _check(self) -> None:
         """Raises what keeps the commands from being one transaction, as far as that is known before they run."""
-        node, watch = self._call.node, self._watch
+        node = self._call.node
+        watch = self._watch
         if not self.is_whole or (watch and watch.bucket is not node.bucket):
             commands = (self._call.table.innermost(line) for line in self._commands)
             on_keys = chain.from_iterable(
@@ -237,7 +246,8 @@ class OneStep:
                 self._count_hits()
 
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
-        step.crosses, step.script_may_write = self._may_cross and self._groups != 1, self._script_may_write
+        step.crosses = self._may_cross and self._groups != 1
+        step.script_may_write = self._script_may_write
         step.watched, step.messages, step.publish = watched, [*self._messages.values()], publish
         try:
             result = run_step(view, step)
@@ -259,7 +269,9 @@ class OneStep:
 
     def _run_alone(self, view: PlanView, key: bytes) -> Known:
         """Runs one read with messages. Unlike a step, it does not wait for an owner that hangs."""
-        call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
+        call = self._call
+        (line,) = self._lines.values()
+        (level,) = self._levels.values()
         leave = exclude_publishers(view, key, exclusion_for(call, level))
         reply = view.outcome(
             lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
@@ -281,7 +293,8 @@ class OneStep:
 
     def _finished(self, result: Result) -> dict[int, bytes | Callable[[], bytes]]:
         """Sends the messages in their order, while other publishers are excluded. Returns the replies by position."""
-        call, positions = self._call, list(self._lines)
+        call = self._call
+        positions = list(self._lines)
         parts = {positions[at]: partial(_finish, call, result, at) for at in compress(count(), result.later)}
         parts |= {at: partial(_publish, call, line) for at, line in self._messages.items() if at < self._barrier_at}
         replies: dict[int, bytes | Callable[[], bytes]] = dict(zip(positions, result.replies, strict=True))

@@ -46,7 +46,8 @@ class _Piece(Struct, eq=False, gc=False):
             self.stored.difference_update(keys)
             self.last_deletion, self.first_store = at, self.first_store if self.stored else inf
             return
-        self.last_deletion, self.first_write = -1, min(self.first_write, at)
+        self.last_deletion = -1
+        self.first_write = min(self.first_write, at)
         if role == STORES:
             self.stored.update(keys)
             self.first_store = min(self.first_store, at)
@@ -96,7 +97,8 @@ class Stage:
     """The commands from `start` up to one that concerns all keys, or changes the meaning of later ones. It may pause."""
 
     def __init__(self, call: Call, commands: Sequence[Request], start: int) -> None:
-        self._call, self._bucket = call, call.client.node.bucket
+        self._call = call
+        self._bucket = call.client.node.bucket
         self._pieces: list[_Piece] = []
         self._open: dict[bytes, _Piece] = {}  # The key is the name of a group, as in the next.
         self._closed: dict[bytes, _Piece] = {}
@@ -129,7 +131,8 @@ class Stage:
             self._without_keys.append(at)
             return not (command.is_script or ends_stage(command))
         may_share = function is not None and len(names) == 1 and not self._is_apart(function, line)
-        piece, waits = self._open.get(next(iter(names))) if may_share else None, command.role >= HANDS_OVER
+        piece = self._open.get(next(iter(names))) if may_share else None
+        waits = command.role >= HANDS_OVER
         if piece is not None and not (waits and piece.round < self._first_round):
             piece.positions.append(at)
         else:

@@ -30,7 +30,8 @@ Then: TypeAlias = Callable[[dict[bytes, bytes] | Failure], None]  # It gets the 
 def watch(call: Call) -> None:
     if call.client.multi.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
-    client, node = call.client, call.node
+    client = call.client
+    node = call.node
     keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
     before = client.multi.watch or Watch(node.bucket, {}, node.now.now_ms)
     if before.bucket is not node.bucket:

@@ -13,7 +13,8 @@ def check_jobs(
     operations: Sequence[Operation], jobs: Collection[bytes], was_away: Callable[[Operation], bool]
 ) -> Iterator[Violation]:
     """The operations on one key, which have left none of its `jobs` in it. A counter has no jobs."""
-    key, takers = operations[0].key, dict[object, Operation]()
+    key = operations[0].key
+    takers = dict[object, Operation]()
     for each in operations:
         for got in _got_by(each) if each.outcome == "ok" else ():
             if (first := takers.setdefault(got, each)) is not each:

@@ -137,7 +137,9 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
     yield Effect(None, None, -inf, -inf, False)
     for write in writes:
         name, *arguments = write.call
-        began_ms, ended_ms, certain = write.began_ms, _ended_ms(write), write.outcome == "ok"
+        began_ms = write.began_ms
+        ended_ms = _ended_ms(write)
+        certain = write.outcome == "ok"
         value = _written(write).get(part)
         prolonged = any(each.call[0] == b"EXPIRE" and _ended_ms(each) + skew_ms >= began_ms for each in writes)
         # A removal or an expiry acts on the writes that it finds. Its reply tells which only if there is just one.

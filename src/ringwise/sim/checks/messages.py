@@ -17,7 +17,8 @@ def check_published(
     operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool
 ) -> Iterator[Violation]:
     """Each operation publishes its `value`. A step also increments the key, and its reply has the sum."""
-    key, sent = operations[0].key, {each.value: each for each in operations if each.outcome != "refused"}
+    key = operations[0].key
+    sent = {each.value: each for each in operations if each.outcome != "refused"}
     if len(sent.keys() & got) < len(got):
         yield Violation("published", key, f"{where} has a message twice, or one that was not published: {got}")
         return
@@ -36,7 +37,8 @@ def check_published(
 
 def check_events(operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool) -> Iterator[Violation]:
     """Each operation is a SET of one byte, or adds one byte or element and replies with the length. Its `value` is its event."""
-    key, changes = operations[0].key, [each for each in operations if each.outcome != "refused"]
+    key = operations[0].key
+    changes = [each for each in operations if each.outcome != "refused"]
     if surplus := Counter(got) - Counter(each.value for each in changes):
         yield Violation("events", key, f"{where} has events without a change: {dict(surplus)}")
     elif is_calm and (unknown := [each for each in changes if each.outcome != "ok"]):

@@ -160,7 +160,8 @@ def _check_converged(key: KeyHistory, ending: Ending) -> Iterator[Violation]:
 
 
 def _check_siblings(key: KeyHistory, ending: Ending, visible: list[Version]) -> Iterator[Violation]:
-    reading, versions = ending.reading, key.versions
+    reading = ending.reading
+    versions = key.versions
     required, allowed = expected_values(visible, reading, key.history)
     if not required <= set(reading.siblings) <= allowed and not is_merging(key.operations):
         text = f"{reading} shows {sorted(reading.siblings)}, and the concurrent values are {sorted(allowed)}"

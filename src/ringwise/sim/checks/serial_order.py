@@ -150,9 +150,11 @@ def _run_on_key(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             edited[start : start + len(part)] = part
             return bytes(edited), len(edited)
         case b"SETBIT", offset, b"1":
-            at, mask = int(offset) // 8, 0x80 >> int(offset) % 8
+            at = int(offset) // 8
+            mask = 0x80 >> int(offset) % 8
             edited = bytearray((state or b"").ljust(at + 1, b"\0"))
-            was_set, edited[at] = bool(edited[at] & mask), edited[at] | mask
+            was_set = bool(edited[at] & mask)
+            edited[at] = edited[at] | mask
             return bytes(edited), int(was_set)
         case b"SADD", member:
             return frozenset({*(state or ()), member}), int(member not in (state or ()))

@@ -32,7 +32,8 @@ def _problems(operations: Sequence[Operation]) -> Iterator[tuple[str, str]]:
         yield "entry", f"{failed[0]} fails although all faults are over"
         return
     entries = [(id_, fields[1]) for id_, fields in ends[2].reply]
-    counts, ids = Counter(value for _, value in entries), [tuple(map(int, id_.split(b"-"))) for id_, _ in entries]
+    counts = Counter(value for _, value in entries)
+    ids = [tuple(map(int, id_.split(b"-"))) for id_, _ in entries]
     if ids != sorted(ids):
         yield "entry", f"the ids of {ends[2]} are out of order"
     for add in named(b"XADD"):

@@ -105,7 +105,8 @@ def begin_snapshot(
         raise BackupUnusable(f"there is no directory {directory} on this node's machine: create it, or {_DOWNLOAD}")
     if data is not None and directory.resolve().is_relative_to(data.resolve()):
         raise BackupUnusable(f"{directory} is in the data directory: name another directory, or {_DOWNLOAD}")
-    backups, own = check_backups(directory), snapshot_name(name, node)
+    backups = check_backups(directory)
+    own = snapshot_name(name, node)
     if (directory / backup / own).exists():
         raise BackupUnusable(f"there is a backup {backup} already: run the command again")
     (directory / backup).mkdir(exist_ok=True)
@@ -130,7 +131,8 @@ def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
     """Returns the bytes of the snapshot, and those that `previous` lacks. Raises OSError."""
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
-    sizes, shared = _sizes(snapshot), _sizes(previous) if previous is not None else {}
+    sizes = _sizes(snapshot)
+    shared = _sizes(previous) if previous is not None else {}
     return sum(sizes.values()), sum(size for inode, size in sizes.items() if inode not in shared)
 
 

@@ -88,7 +88,9 @@ class Batches:
         shares: defaultdict[NodeId, _Share] = defaultdict(_Share)
         count = 0
         for slot, of_slot in groupby(records, itemgetter(0)):
-            owners, root, run = self.owners[slot], 0, _Share()
+            owners = self.owners[slot]
+            root = 0
+            run = _Share()
             for _, row_key, record in of_slot:
                 count += 1
                 root ^= 0 if is_memory_row(row_key) else term(row_key, record[CHECKSUM])
@@ -131,5 +133,7 @@ class _Share:
         return not self.rows or (len(self.rows) + rows <= BATCH_ROWS_MAX and self.bytes + size <= PIECE_BYTES)
 
     def take(self) -> bytes:
-        rows, self.rows, self.bytes = self.rows, [], 0
+        rows = self.rows
+        self.rows = []
+        self.bytes = 0
         return msgspec.msgpack.encode(rows)

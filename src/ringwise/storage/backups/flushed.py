@@ -142,7 +142,9 @@ def copy_rows(
 
 def _rows_of(engine: Engines, prefixes: Collection[bytes]) -> Iterator[Pairs]:
     """Yields ascending runs, which may be empty."""
-    wanted, run, read = [range_of(each) for each in sorted({*prefixes, HINTS.prefix})], Pairs(), 0
+    wanted = [range_of(each) for each in sorted({*prefixes, HINTS.prefix})]
+    run = Pairs()
+    read = 0
     for first in range(0, ALL_SLOTS, SLOTS_AT_ONCE):
         if engine.damage.lost:  # S4: a search would pass over such a range, and the copy would seem whole.
             raise ReadFailed("a damaged range of the engine has not been refilled yet")
@@ -152,9 +154,11 @@ def _rows_of(engine: Engines, prefixes: Collection[bytes]) -> Iterator[Pairs]:
                 run += [row for row in page if _is_late_write(row[0], prefixes)] if is_of_hints else page
                 if (read := read + sum([ROW_BYTES + len(row) for _, row in page])) >= ROWS_AT_ONCE * ROW_BYTES:
                     yield run
-                    run, read = [], 0
+                    run = []
+                    read = 0
         yield run
-        run, read = [], 0
+        run = []
+        read = 0
 
 
 def _pages(engine: Engines, start: bytes, end: bytes) -> Iterator[Pairs]:

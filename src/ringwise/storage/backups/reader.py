@@ -80,7 +80,8 @@ class BackupReader:
 
     def take_damage(self) -> dict[NodeId, str]:
         """What was found in each snapshot since the last call."""
-        damage, self._damage = self._damage, {}
+        damage = self._damage
+        self._damage = {}
         for node, engine in self._engines.items():
             if engine.pages.faults:
                 engine.pages.faults.clear()
@@ -115,7 +116,8 @@ class BackupReader:
 
         An `avoided` snapshot is read only where no other one equals it.
         """
-        nodes, wanted = sorted(self._snapshots, key=avoided.__contains__), self._live if buckets is None else buckets
+        nodes = sorted(self._snapshots, key=avoided.__contains__)
+        wanted = self._live if buckets is None else buckets
         return chain.from_iterable(self._records(unsettled, some, wanted, nodes) for some in _divided(slots))
 
     def _hints(self) -> Iterator[tuple[NodeId, bytes, bytes]]:

@@ -115,7 +115,8 @@ class IngestedLayers:
         """Returns those of the row keys that have an ingested record. They are in the order of their storage keys."""
         found: set[bytes] = set()
         if slot in self.slots:
-            first, last = storage_key(slot, row_keys[0]), storage_key(slot, row_keys[-1])
+            first = storage_key(slot, row_keys[0])
+            last = storage_key(slot, row_keys[-1])
             for keys, _ in self._columns_of(slot):
                 between = keys[bisect_left(keys, first) : bisect_left(keys, last + b"\0")]
                 found.update(split_storage_key(key)[1] for key in between)
@@ -148,10 +149,14 @@ class IngestedLayers:
 
     def flushed(self) -> None:
         """Notes that the engine has the frozen rows."""
-        flushed, self._frozen = self._frozen, IngestedRows()
+        flushed = self._frozen
+        self._frozen = IngestedRows()
         flushed.is_flushed = True
-        flushed.records, flushed.pages, flushed.page_rows = {}, [], []
+        flushed.records = {}
+        flushed.pages = []
+        flushed.page_rows = []
         self.slots = set(self.new.records)
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for then in waiting:
             then()

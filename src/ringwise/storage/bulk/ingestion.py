@@ -135,7 +135,8 @@ class Ingestion:
         in_memory = self._store.in_memory(group.slot, group.row_keys) if group.keys else {}
         positions = [at for at, row_key in enumerate(group.row_keys) if row_key in in_memory] if in_memory else []
         for at in positions:
-            row_key, record = group.row_keys[at], group.records[at]
+            row_key = group.row_keys[at]
+            record = group.records[at]
             if (in_memory[row_key] or b"")[CHECKSUM] != record[CHECKSUM]:
                 others[row_key] = record
         return positions
@@ -265,7 +266,8 @@ def _compared(group: Group, own: dict[bytes, bytes] | None, others: dict[bytes, 
     """Divides the rows by what the engine has under their keys. Those that differ from it go to `others`."""
     if own is not None and (not own or own.keys().isdisjoint(group.keys)):
         return _CheckedGroup(group, sum_up(group), group.at(()))
-    new, equal = [], []
+    new = []
+    equal = []
     for at, (key, row_key, record) in enumerate(zip(group.keys, group.row_keys, group.records, strict=True)):
         if own is not None and key not in own:
             new.append(at)

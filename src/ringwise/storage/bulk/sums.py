@@ -30,8 +30,10 @@ _NAME_BYTES_MAX = 0xFFFF
 _LEAF_SHIFT = 8 - LEAF_BITS  # The first byte of a hash, without these bits, is the number of its leaf.
 _pack_leaves = Struct(f"<{LEAVES}Q").pack
 _pack_check = Struct(f">{HASH_BYTES}sH").pack  # It cuts a longer hash.
-_checksum_in, _name_in = itemgetter(CHECKSUM), itemgetter(slice(_NAME_AT, None))
-_check_in, _rest_in = itemgetter(slice(_HASH_AT, _NAME_AT)), itemgetter(slice(_LENGTH_AT, None))
+_checksum_in = itemgetter(CHECKSUM)
+_name_in = itemgetter(slice(_NAME_AT, None))
+_check_in = itemgetter(slice(_HASH_AT, _NAME_AT))
+_rest_in = itemgetter(slice(_LENGTH_AT, None))
 
 
 class Group(NamedTuple):
@@ -66,7 +68,8 @@ def groups_of(keys: list[bytes], records: list[bytes]) -> Iterator[Group]:
     while first < len(keys):
         group = keys[first][:_HASH_AT]
         end = bisect_left(keys, (int.from_bytes(group) + 1).to_bytes(_HASH_AT), first)
-        prefix, own_keys = group[2:], keys[first:end]
+        prefix = group[2:]
+        own_keys = keys[first:end]
         row_keys = list(map(prefix.__add__, map(_rest_in, own_keys)))
         yield Group(int.from_bytes(group[:2]), prefix, own_keys, row_keys, records[first:end])
         first = end

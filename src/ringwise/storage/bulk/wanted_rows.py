@@ -67,7 +67,9 @@ class WantedRows:
                 return group, size
             if is_page(stored):
                 return behind_pages(stored), size
-            key, value, step = keys.key, keys.value, keys.next
+            key = keys.key
+            value = keys.value
+            step = keys.next
             while stored and stored.startswith(group):  # hot path
                 if (size >= RUN_BYTES or len(run) >= RUN_ROWS) and not stored.startswith(run[-1][0][:_HASHED_BYTES]):
                     return stored[:_HASHED_BYTES], size

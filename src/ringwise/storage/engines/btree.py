@@ -50,7 +50,8 @@ DATA_FILE = "data.mdb"
 TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memory until the commit
 TRANSACTION_BYTES = 4 * 1024 * 1024
 # A transaction of so many rows also ends when it spans so many slots, or it could copy all pages of a small file.
-SCATTERED_ROWS, TRANSACTION_SLOTS = 128, SLOTS // 8
+SCATTERED_ROWS = 128
+TRANSACTION_SLOTS = SLOTS // 8
 TINY_FILE_BYTES = 512 * 1024  # To copy such a file costs less than further commits.
 NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
 SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
@@ -114,7 +115,8 @@ class BtreeEngine:
     def get_now(self, key: bytes) -> bytes | None:
         if not self._page_cache.is_warm:
             return None
-        began_s, short = perf_counter(), _short(key)
+        began_s = perf_counter()
+        short = _short(key)
         try:
             with self._db.begin(buffers=True) as transaction:
                 value: Any = transaction.get(short)
@@ -185,7 +187,8 @@ class BtreeEngine:
 
         The gaps are estimated from the entries that the leaves have held before.
         """
-        pages, (peak_leaves, peak_entries) = self._db.stat(), self._peak
+        pages = self._db.stat()
+        (peak_leaves, peak_entries) = self._peak
         leaves = min(pages["leaf_pages"], peak_leaves * pages["entries"] // max(1, peak_entries))
         used_bytes: int = (pages["branch_pages"] + leaves + pages["overflow_pages"]) * pages["psize"]
         return self.file_bytes - used_bytes
@@ -196,7 +199,8 @@ class BtreeEngine:
         A single transaction could not use the pages that it frees, and would double the file.
         """
         changes: Pairs = []
-        size, is_tiny = 0, self.file_bytes < TINY_FILE_BYTES
+        size = 0
+        is_tiny = self.file_bytes < TINY_FILE_BYTES
         for key, record in records:
             changes.append((key, record and self._compress(key, record)))
             size += len(record)
@@ -206,11 +210,13 @@ class BtreeEngine:
                 or (not is_tiny and _is_scattered(changes))
             ):
                 self._commit(changes)
-                changes, size = [], 0
+                changes = []
+                size = 0
         state = os.urandom(16)
         self._commit([*changes, (_META_KEY, _meta.pack(FORMAT, position, state) + _peak.pack(*self._peak))])
         self._note_peak()
-        self.position, self._state = position, state
+        self.position = position
+        self._state = state
 
     def occupied(
         self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b""
@@ -240,7 +246,8 @@ class BtreeEngine:
 
         Reads and writes go on meanwhile. After a write, the copy is void. The old file closes with its last reader.
         """
-        db, pages = self._db, self._db.stat()
+        db = self._db
+        pages = self._db.stat()
         used_bytes = (pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]) * pages["psize"]
         has_room = free_bytes(self._path) > 2 * used_bytes
         if not has_room or self.file_bytes - used_bytes < max(used_bytes, SHRINK_BYTES_MIN):
@@ -262,7 +269,8 @@ class BtreeEngine:
     def begin_snapshot(self, directory: Path, previous: Path | None) -> Callable[[], None]:
         """Pins the present state. The result copies it without free pages, or links to the copy in `previous` if nothing was
         flushed since. Writes go on meanwhile, but cannot reuse pages. Both raise FlushFailed and OSError."""
-        name, db = f"state-{self._state.hex()}", self._db
+        name = f"state-{self._state.hex()}"
+        db = self._db
         with _writing():
             return partial(self._copy, db, db.begin(), name, directory, previous)
 
@@ -283,7 +291,8 @@ class BtreeEngine:
         self._db.close()
 
     def _note_peak(self) -> None:
-        pages, (leaves, entries) = self._db.stat(), self._peak
+        pages = self._db.stat()
+        (leaves, entries) = self._peak
         if pages["entries"] > entries or pages["leaf_pages"] > PEAK_SLACK * leaves:
             self._peak = pages["leaf_pages"], pages["entries"]
 
@@ -428,7 +437,8 @@ class _Entries:
 
 def encode_entry(key: bytes, content: bytes) -> tuple[bytes, bytes]:
     """Key and value for LMDB."""
-    short, key_end = _short(key), key[_KEY_BYTES:]
+    short = _short(key)
+    key_end = key[_KEY_BYTES:]
     checked = len(key_end).to_bytes(4, "big") + key_end + content
     of_key = xxh32_intdigest(short)
     return short, (of_key << 32 | xxh32_intdigest(checked, of_key)).to_bytes(_CHECKED_AT, "big") + checked

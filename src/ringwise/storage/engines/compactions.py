@@ -97,7 +97,8 @@ class Compactions:
         An earlier release makes such files, and so does a flush if a compaction outruns its `keep_in_level_0`.
         A compaction into their own level ends each new file before it overlaps too much. A deletion from above causes one.
         """
-        free, top_bytes = free_bytes(self._path), self._top_bytes()
+        free = free_bytes(self._path)
+        top_bytes = self._top_bytes()
         for table in self._levels().wide_tables(free // 2):
             if top_bytes + table.size_bytes < free and (key := self._delete_absent_key(table.first)):
                 self._db.compact_range(key, key, self._manual)
@@ -112,7 +113,8 @@ class Compactions:
 
     def should_shrink_level_0(self) -> bool:
         """Returns whether the compaction of level 0 is too large for the disk, while the steps that shrink it would fit."""
-        levels, free = self._levels(), free_bytes(self._path)
+        levels = self._levels()
+        free = free_bytes(self._path)
         if self._top_bytes() <= min(free, max(free // 2, self._sizes.room_bytes)):
             return False
         top = levels.in_level(0)

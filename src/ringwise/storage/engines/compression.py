@@ -73,7 +73,8 @@ class Compressor:
 
     def decompress(self, data: bytes) -> bytes:
         """The record. Raises BlockDamaged. It does not notice all damage: that takes a checksum."""
-        method, rest = data[:1], data[1:]
+        method = data[:1]
+        rest = data[1:]
         if method == _RAW:
             return rest
         if method not in self._codecs:
@@ -89,7 +90,9 @@ class Compressor:
         """The records for `train` as soon as there are enough, and else none."""
         if len(self._samples) < SAMPLES:
             return []
-        samples, self._samples, self._to_skip = self._samples, [], TRAIN_AGAIN_RECORDS
+        samples = self._samples
+        self._samples = []
+        self._to_skip = TRAIN_AGAIN_RECORDS
         return samples
 
     def _sample(self, record: bytes) -> None:

@@ -268,7 +268,8 @@ class Engines:
         return self._btree_path / f"{_JOURNAL}{position}"
 
     def _open_btree(self, read_only: bool) -> None:
-        expected, file = self.lsm.btree_position, self._btree_path / DATA_FILE
+        expected = self.lsm.btree_position
+        file = self._btree_path / DATA_FILE
         if not expected:
             return
         if not file.exists() or not file.stat().st_size:

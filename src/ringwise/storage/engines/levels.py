@@ -102,7 +102,8 @@ class Levels:
     def borders(self, first: bytes, last: bytes, part_bytes: int) -> list[bytes]:
         """Returns ascending keys that divide this range into parts with about `part_bytes` below level 0."""
         tables = sorted(table for level in self._levels for table in self._overlap(level, first, last))
-        borders, size_bytes = [], 0
+        borders = []
+        size_bytes = 0
         for table in tables:
             if size_bytes >= part_bytes and table.first > first:
                 borders.append(table.first)

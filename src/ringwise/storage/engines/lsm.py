@@ -136,7 +136,8 @@ class LsmEngine:
             self._prepare_directory()
         for manifest in self._path.glob("MANIFEST-*"):
             check_manifest(manifest)
-        self._cache, self._cache_bytes_min = Cache(cache_bytes), cache_bytes
+        self._cache = Cache(cache_bytes)
+        self._cache_bytes_min = cache_bytes
         self._options = _options(self._cache)
         self._open_files_max = open_files_max
         self._sizes = level_sizes(memtable_bytes, room_bytes)
@@ -326,7 +327,8 @@ class LsmEngine:
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
         with self._reclaim_lock, self._lock, self._noting_damage():
             try:
-                flushed, flushed_slots = len(self._dropped), len(self._dropped_slots)
+                flushed = len(self._dropped)
+                flushed_slots = len(self._dropped_slots)
                 self._db.flush()
                 del self._dropped_slots[:flushed_slots]
                 # A compaction that meets damage would end all writing, so this space stays in use.
@@ -363,7 +365,8 @@ class LsmEngine:
                     salvage = Salvage(self._db, self._path, directory, options)
                     salvage.prepare(self.damage.tables, meta)
                 self._reopen(self._is_paused, install)
-                self.damage.tables, self._is_damaged = frozenset(), False
+                self.damage.tables = frozenset()
+                self._is_damaged = False
                 with self._lock:
                     for low, high in self._dropped:
                         self._db.delete_range(low, high, self._unlogged)
@@ -409,7 +412,9 @@ class LsmEngine:
             self._flush_memtable()
             self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
             self._compact_if_room()
-        self._position, self._stamp, self.btree_position = position, stamp, btree_position
+        self._position = position
+        self._stamp = stamp
+        self.btree_position = btree_position
 
     def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
         """Takes in the rows of a flush, all in one step. It holds the interpreter lock to copy them, but not to sync."""
@@ -417,7 +422,9 @@ class LsmEngine:
             self._db.write(batch, self._unlogged)
             self._db.flush()
             self._compact_if_room()
-        self._position, self._stamp, self.btree_position = position, stamp, btree_position
+        self._position = position
+        self._stamp = stamp
+        self.btree_position = btree_position
 
     def meta_rows(
         self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
@@ -492,7 +499,9 @@ class LsmEngine:
         if free_bytes(self._path) < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         with self._lock.exclusive():
-            self._is_open, self._must_reopen, self._is_paused = False, True, pause
+            self._is_open = False
+            self._must_reopen = True
+            self._is_paused = pause
             with suppress(FlushFailed):  # it closes, and repeats the error that has stopped it
                 self.close()
             try:
@@ -640,7 +649,8 @@ class LsmWriter:
         if not records or records[0][0] < SUMMARY_KEYS:
             self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]
             return False
-        slots, self._slots = self._slots, []
+        slots = self._slots
+        self._slots = []
         return bool(slots) and slots[-1] - slots[0] < SLOTS // 2 and self._writer.file_size() >= _RANGE_BYTES_MIN
 
     def _next_file(self) -> None:

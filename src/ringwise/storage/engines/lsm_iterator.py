@@ -113,7 +113,8 @@ class LsmIterator:
         vars(self).clear()
 
     def _begin(self, start: bytes, size_bytes: int) -> None:
-        ahead, version = self._ahead, -1
+        ahead = self._ahead
+        version = -1
         while version != ahead.version:  # else a compaction has ended meanwhile
             version = ahead.version
             upto = ahead.read(start, self._end, size_bytes)
@@ -123,5 +124,7 @@ class LsmIterator:
             keys: Any = ahead.db.iter(bounds)
         self._keys, self.key, self.value, self.next = keys, keys.key, keys.value, keys.next
         self._bounds = bounds  # the iterator needs it, and does not keep it
-        self._from, self._upto, self._size_bytes = start, upto, size_bytes
+        self._from = start
+        self._upto = upto
+        self._size_bytes = size_bytes
         keys.seek(start)

@@ -40,7 +40,8 @@ CANDIDATES = 10  # for one eviction; Redis's `maxmemory-samples` for "very close
 LOAD_ROWS = 256  # at once after a start: two milliseconds
 FREE_ENTRIES = 2000  # of an emptied bucket, at once: a millisecond
 
-_rank_of, _last_use_of = attrgetter("rank"), attrgetter("last_use")
+_rank_of = attrgetter("rank")
+_last_use_of = attrgetter("last_use")
 
 
 class _Entry(msgspec.Struct, gc=False):
@@ -87,7 +88,8 @@ class MemoryBucket:
         if entry is not None:
             self._uses += 1
             entry.uses += 1
-            entry.last_use, entry.rank = self._uses, self._victim_rank + entry.uses
+            entry.last_use = self._uses
+            entry.rank = self._victim_rank + entry.uses
 
     def put(self, slot: int, row_key: bytes, record: bytes) -> None:
         """b"" removes the key."""
@@ -183,7 +185,8 @@ class MemoryEngine:
         if not any(prefix in chunk for prefix in self.unlogged):
             return chunk
         columns = decode_chunk(chunk)
-        bases, records = list(columns.bases), list(columns.records)
+        bases = list(columns.bases)
+        records = list(columns.records)
         for at, (slot, row_key, record) in enumerate(
             zip(columns.slots, columns.row_keys, columns.records, strict=True)
         ):
@@ -210,7 +213,8 @@ class MemoryEngine:
         while self._to_load and self.buckets[self._to_load[-1]].loaded_upto >= POSITIONS_END:
             self._to_load.pop()
         if self._to_load and not self._loading:
-            bucket, self._loading = self.buckets[prefix := self._to_load[-1]], 1
+            bucket = self.buckets[prefix := self._to_load[-1]]
+            self._loading = 1
             listed = partial(self._load_page, bucket)
             if not self._walks.rows({prefix}, bucket.loaded_upto, POSITIONS_END, LOAD_ROWS, b"", listed, False):
                 self._loading = 0
@@ -219,7 +223,8 @@ class MemoryEngine:
         if rows is None:  # the disk is damaged there
             slot = bucket.loaded_upto >> POSITION_BITS
             bucket.has_other_rows[slot] = True
-            rows, upto = [], (slot + 1) << POSITION_BITS
+            rows = []
+            upto = (slot + 1) << POSITION_BITS
         self._loading += len(rows)
         for position, row_key in rows:
             slot = position >> POSITION_BITS

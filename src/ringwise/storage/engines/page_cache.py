@@ -45,7 +45,9 @@ class PageCacheWatch:
     @contextmanager
     def in_worker(self, count: int) -> Iterator[None]:
         """Around so many reads."""
-        before, began_s, is_quick = _faults(), perf_counter(), False
+        before = _faults()
+        began_s = perf_counter()
+        is_quick = False
         try:
             yield
             took_s, has_faults = perf_counter() - began_s, _faults() != before
@@ -53,7 +55,8 @@ class PageCacheWatch:
             if is_quick:
                 self._long_calls = 0
             elif began_s >= self._long_call_ended_s:  # one pause of the process delays all calls that are under way
-                self._long_calls, self._long_call_ended_s = self._long_calls + 1, began_s + took_s
+                self._long_calls += 1
+                self._long_call_ended_s = began_s + took_s
             is_quick = is_quick or (not has_faults and self._long_calls < LONG_READS_MAX)
             self._reads += count if took_s < REMOTE_S * count else count * REMOTE_WEIGHT
         finally:
@@ -69,7 +72,9 @@ class PageCacheWatch:
         if self._loop_faults == before and self._long_reads < LONG_READS_MAX:
             return
         if took_s >= LONG_S or self._long_reads >= LONG_READS_MAX:
-            self.is_warm, self._reads, self._long_reads = False, 0, 0
+            self.is_warm = False
+            self._reads = 0
+            self._long_reads = 0
             self._paid_s = now_s + min(PAUSE_S_MAX, LONG_PAUSES * took_s)
         else:
             self._paid_s = max(self._paid_s, now_s) + SHORT_PAUSES * took_s

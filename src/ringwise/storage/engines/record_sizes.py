@@ -29,7 +29,8 @@ class RecordSizes:
         """Takes (storage key, record)."""
         for key, record in pairs:
             if len(record) >= UNIT_BYTES:
-                slot, self.has_large = _slot_of(key), True
+                slot = _slot_of(key)
+                self.has_large = True
                 self._units[slot] = max(self._units[slot], min(255, len(record) // UNIT_BYTES))
 
     def may_be_large(self, key: bytes) -> bool:

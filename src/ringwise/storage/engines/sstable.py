@@ -114,7 +114,8 @@ def _read_index(file: int, begin: int, end: int) -> _Index:
 
 @lru_cache(maxsize=64)  # of some KiB each
 def _decode_index(stored: bytes) -> _Index:
-    block, method = stored[:-_TRAILER_BYTES], stored[-_TRAILER_BYTES]
+    block = stored[:-_TRAILER_BYTES]
+    method = stored[-_TRAILER_BYTES]
     if method in (_LZ4, _ZSTD):
         size, at = _number(block, 0)
         if method == _LZ4:
@@ -135,7 +136,9 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
     """A number with seven bits in each byte, the lowest first; and the place behind it."""
     number = shift = 0
     while data[at] & 0x80:
-        number, shift, at = number | (data[at] & 0x7F) << shift, shift + 7, at + 1
+        number = number | (data[at] & 0x7F) << shift
+        shift = shift + 7
+        at += 1
     return number | data[at] << shift, at + 1
 
 
@@ -143,7 +146,9 @@ def _from_lz4(data: bytes, at: int) -> bytes:
     """An LZ4 block is a series of literal bytes, each followed by a copy of earlier ones."""
     plain = bytearray()
     while len(plain) <= _INDEX_BYTES_MAX:
-        literal, copied, at = data[at] >> 4, data[at] & 15, at + 1
+        literal = data[at] >> 4
+        copied = data[at] & 15
+        at += 1
         if literal == 15:
             literal, at = _longer(data, at)
         plain += data[at : at + literal]
@@ -162,5 +167,6 @@ def _from_lz4(data: bytes, at: int) -> bytes:
 def _longer(data: bytes, at: int) -> tuple[int, int]:
     length = 15
     while data[at] == 255:
-        length, at = length + 255, at + 1
+        length = length + 255
+        at += 1
     return length + data[at], at + 1

@@ -68,7 +68,8 @@ def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Findi
     except (UnknownFormat, LogUnreadable):
         raise  # the data may be intact, and the remedy would destroy them
     except (StorageError, OSError, TopologyDamaged, PaxosStateDamaged, msgspec.MsgspecError) as error:
-        finding.text, finding.remedy = str(error), remedy
+        finding.text = str(error)
+        finding.remedy = remedy
 
 
 def _check_backup(paths: list[Path], progress: Progress, *, whole: bool) -> list[Finding]:

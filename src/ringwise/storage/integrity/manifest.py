@@ -83,13 +83,15 @@ def _level_0(manifest: bytes) -> list[_Listed] | None:
     while stream.tell() < len(fields):
         tag = _read_number(stream)
         if tag == _NEW_FILE:
-            level, number = _read_number(stream), _read_number(stream)
+            level = _read_number(stream)
+            number = _read_number(stream)
             start = stream.tell()
             epoch = _read_description(stream)
             if level == 0:
                 tables[number] = _Listed(epoch, number, fields[start : stream.tell()])
         elif tag == _DELETED_FILE:
-            level, number = _read_number(stream), _read_number(stream)
+            level = _read_number(stream)
+            number = _read_number(stream)
             if level == 0:
                 del tables[number]
         elif tag in _TAGS_OF_A_NUMBER:
@@ -136,7 +138,8 @@ def _with_edit(manifest: bytes, edit: bytes) -> bytes:
         if room < _header.size:
             manifest += bytes(room)
             continue
-        part, edit = edit[: room - _header.size], edit[room - _header.size :]
+        part = edit[: room - _header.size]
+        edit = edit[room - _header.size :]
         kind = _TYPES[begins, not edit]
         manifest += _header.pack(_checksum(bytes([kind]) + part), len(part), kind) + part
         begins = False

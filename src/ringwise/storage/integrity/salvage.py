@@ -102,21 +102,24 @@ class Salvage:
         (self._directory / "CURRENT").write_text(f"{source.name}\n")
         spans: list[tuple[bytes, bytes]] = []
         for first, last in sorted((live[number]["start_key"], live[number]["end_key"]) for number in levels):
-            start, end = max(first, spans[-1][1]) if spans else first, min(last + b"\0", ALL_SUMMARIES.end)
+            start = max(first, spans[-1][1]) if spans else first
+            end = min(last + b"\0", ALL_SUMMARIES.end)
             if start < end:
                 spans.append((start, end))
         return spans
 
     def _differences(self, copy: Rdict, start: bytes, end: bytes) -> Iterator[Row]:
         """The rows that make the copy equal to the original."""
-        originals, behind_all = self._readable_rows(start, end), (end, b"")
+        originals = self._readable_rows(start, end)
+        behind_all = (end, b"")
         original = next(originals, behind_all)
         for key, value in chain(_rows(copy, start, end), [behind_all]):
             while original[0] < key:
                 yield original
                 original = next(originals, behind_all)
             if original[0] == key:
-                right, original = original[1], next(originals, behind_all)
+                right = original[1]
+                original = next(originals, behind_all)
             else:
                 right = self._look_up(key) if any(each.covers(key) for each in self.lost) else b""
             if right != value:
@@ -149,13 +152,15 @@ class Salvage:
     def _end_of_damage(self, start: bytes, end: bytes) -> bytes:
         """The next key from which the original can be read, or `end`. Keys count as numbers: steps double, and then halve."""
         low, last = (int.from_bytes(key[:_PREFIX_BYTES].ljust(_PREFIX_BYTES, b"\0")) for key in (start, end))
-        high, step = last, 1
+        high = last
+        step = 1
         while low + 1 < high:
             middle = min(low + step, (low + high) // 2)
             if self._can_read(middle.to_bytes(_PREFIX_BYTES), end):
                 high = middle
             else:
-                low, step = middle, 2 * step
+                low = middle
+                step = 2 * step
         return end if high == last else high.to_bytes(_PREFIX_BYTES)
 
     def _can_read(self, start: bytes, end: bytes) -> bool:

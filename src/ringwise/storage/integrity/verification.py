@@ -123,7 +123,8 @@ class Verification:
             try:
                 slot, row_key = split_storage_key(key)
             except RecordDamaged:
-                slot, row_key = ALL_SLOTS, b""
+                slot = ALL_SLOTS
+                row_key = b""
             if slot >= ALL_SLOTS:
                 self._note(f"the storage key {key[:64].hex()} is damaged")
             elif not record or not is_intact(record):
@@ -133,7 +134,8 @@ class Verification:
                 self.root ^= term(row_key, record[CHECKSUM])
                 if key[_SECTION] != self._section:
                     self._entries += self._last_entry()
-                    self._section, self._hash = key[_SECTION], 0
+                    self._section = key[_SECTION]
+                    self._hash = 0
                 self._hash ^= xxh3_64_intdigest(row_key + record[_DIGESTS])
                 yield key, slot, row_key, self._engine.pages.opened(key, record)
 
@@ -147,9 +149,11 @@ class Verification:
 
 def count_summaries(engine: Engine) -> int:
     """Reads all rows of the summaries (S9). Raises ReadFailed."""
-    count, start = 0, SUMMARY_KEYS
+    count = 0
+    start = SUMMARY_KEYS
     while page := engine.summaries(start, b"\xff", PAGE_ROWS_MAX):
-        count, start = count + len(page), page[-1][0] + b"\0"
+        count = count + len(page)
+        start = page[-1][0] + b"\0"
     return count
 
 

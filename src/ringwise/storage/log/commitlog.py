@@ -96,7 +96,8 @@ class CommitLog:
             raise WritingEnded(f"the commit log takes no writes since: {self.failed}")
         if not chunks:
             return self.position
-        position, synced = self.position, self.synced
+        position = self.position
+        synced = self.synced
         parts: list[bytes] = []
         for chunk in chunks:
             parts.append(header(chunk, position, synced))
@@ -125,7 +126,9 @@ class CommitLog:
     def resume(self) -> bool:
         """If the log waits for room, append the chunks that found none. Returns whether the log takes writes again."""
         if self._unwritten is not None:
-            chunks, self._unwritten, self.failed = self._unwritten, None, None
+            chunks = self._unwritten
+            self._unwritten = None
+            self.failed = None
             with suppress(WritingEnded):
                 self.append(chunks)
         return self.failed is None
@@ -140,7 +143,8 @@ class CommitLog:
         if self.syncing or not is_due:
             return
         self.syncing = True
-        full_files, self._full_files = self._full_files, []
+        full_files = self._full_files
+        self._full_files = []
         done = partial(self._sync_done, self.position, full_files)
         if full_files or start is None or not start(self._file, done):
             self._worker.submit(partial(_sync_all, [*full_files, self._file]), done)
@@ -306,7 +310,8 @@ def read_log(
                     raise LogUnreadable(name, entry.offset, error) from error
                 replayed += 1
             starts.setdefault(name, entry.position)
-            end, valid_sizes[name] = entry.end, entry.end_offset
+            end = entry.end
+            valid_sizes[name] = entry.end_offset
             segment_start = entry.segment_start
     torn_bytes = sum(sizes.values()) - sum(valid_sizes.values())
     result = Recovery(replayed, max(end, flushed), torn_bytes), list(starts.items())

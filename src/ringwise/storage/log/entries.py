@@ -92,7 +92,8 @@ def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
     offset = 0
     while entry := _entry_at(data, offset) or _entry_behind_gap(data, offset, position):
         yield entry
-        offset, position = entry.end_offset, entry.end
+        offset = entry.end_offset
+        position = entry.end
 
 
 def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:

@@ -77,7 +77,8 @@ class Replay:
 
     def apply(self, chunk: bytes) -> None:
         """Replays the next chunk. Raises ReadFailed."""
-        columns, tables = decode_chunk(chunk), self._tables
+        columns = decode_chunk(chunk)
+        tables = self._tables
         stamp = b""
         for slot, row_key, base, record in zip(
             columns.slots, columns.row_keys, columns.bases, columns.records, strict=True

@@ -96,9 +96,12 @@ class StoreLog:
         sync_ms = now_ms - began_ms
         run_ms = self._slow_run_ms + sync_ms if sync_ms > SLOW_SYNC_MS else 0.0
         if run_ms >= SLOW_RUN_MS:
-            self._slow_sync_ms, self._slow_until_ms = max(sync_ms, self._slow_sync_ms), now_ms + SLOW_KNOWN_MS
+            self._slow_sync_ms = max(sync_ms, self._slow_sync_ms)
+            self._slow_until_ms = now_ms + SLOW_KNOWN_MS
         if self._log.synced > synced or not self._log.syncing:
-            self._timed, self._slow_run_ms, self._slow_sync_ms = None, run_ms, sync_ms
+            self._timed = None
+            self._slow_run_ms = run_ms
+            self._slow_sync_ms = sync_ms
             if run_ms < SLOW_RUN_MS:
                 self._slow_until_ms = 0.0
 
@@ -117,5 +120,6 @@ class StoreLog:
         if self._log.waits_for_room and self._clock_ms() >= self._resume_ms:
             self._resume_ms = self._clock_ms() + RETRY_MS
             if self._disk.free_bytes() >= ROOM_BYTES and self._log.resume():
-                self.failed, self.failure = False, ""
+                self.failed = False
+                self.failure = ""
                 self.conditions.clear("log_failed")

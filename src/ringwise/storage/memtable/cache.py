@@ -50,7 +50,8 @@ class RecordCache:
 
     def peek_many(self, slots: Iterable[int], row_keys: Iterable[bytes]) -> list[bytes | None]:
         """As `get`, for background work: it does not keep a record from being evicted."""
-        shards, count = self._shards, self.shard_count
+        shards = self._shards
+        count = self.shard_count
         return [shards[slot % count].get(row_key) for slot, row_key in zip(slots, row_keys, strict=True)]
 
     def entries_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
@@ -94,13 +95,15 @@ class RecordCache:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
         So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
         counts as evicted at once: a stream of writes must not push out what clients read."""
-        shard, told = self._shards[slot % self.shard_count], b""
+        shard = self._shards[slot % self.shard_count]
+        told = b""
         for row_key, record in records.items():
             is_wanted = row_key in shard
             if is_wanted:
                 self._remove(shard, row_key)
             if self.pinned and row_key in self.pinned:
-                self.pinned[row_key], is_wanted = None, True
+                self.pinned[row_key] = None
+                is_wanted = True
             if not record or (is_memory_row(row_key) and not is_linearizable(record)):
                 continue
             is_bytes = type(record) is bytes
@@ -117,7 +120,8 @@ class RecordCache:
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
         """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
-        shard, pinned = self._shards[slot % self.shard_count], self.pinned
+        shard = self._shards[slot % self.shard_count]
+        pinned = self.pinned
         if pinned or (shard and any(map(shard.__contains__, records))):
             self.insert_flushed(
                 slot, {row_key: each for row_key, each in records.items() if row_key in shard or row_key in pinned}

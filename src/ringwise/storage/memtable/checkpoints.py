@@ -28,19 +28,23 @@ class Checkpoints:
         self.waiting.append((work, then))
 
     def begin_flush(self) -> None:
-        self._flushing, self.waiting = self.waiting, []
+        self._flushing = self.waiting
+        self.waiting = []
         while self.when_cut:
             self.when_cut.pop()()
 
     def end_flush(self) -> None:
-        jobs, self._flushing = self._flushing, []
+        jobs = self._flushing
+        self._flushing = []
         for work, then in jobs:
             self.running += 1
             self._worker.submit(work, partial(self._done, then))
 
     def fail(self, error: BaseException) -> None:
         """The store cannot flush, so all jobs that have not begun get the error."""
-        jobs, self._flushing, self.waiting = self._flushing + self.waiting, [], []
+        jobs = self._flushing + self.waiting
+        self._flushing = []
+        self.waiting = []
         self.when_cut.clear()
         for _, then in jobs:
             then(error)

@@ -56,7 +56,9 @@ NOW_KEYS_MAX = 512  # that the event loop reads in a turn: some milliseconds
 COMPARED_HEADS = 17  # of so many that are only compared, one is decoded and cached. So hot ones soon are
 LARGE_READS_AT_ONCE = 2
 
-_FORM, _BODY, _HEAD = slice(FORM_AT, COUNT_AT), slice(FORM_AT, None), bytes([HEAD])
+_FORM = slice(FORM_AT, COUNT_AT)
+_BODY = slice(FORM_AT, None)
+_HEAD = bytes([HEAD])
 _SIMPLE = bytes([PLAIN]), bytes([GENERAL])  # records that the store keeps as they are
 
 
@@ -89,7 +91,8 @@ class ColdReads:
         self._queue_max = queue_max
         self._callback_count = 0
         self._callbacks: dict[bytes, list[Callable[[], None]]] = {}
-        self._small, self._large = _Queue(READS_AT_ONCE), _Queue(LARGE_READS_AT_ONCE)
+        self._small = _Queue(READS_AT_ONCE)
+        self._large = _Queue(LARGE_READS_AT_ONCE)
         self._now_keys = 0  # in this turn
         self._missed: set[bytes] = set()  # those of them that need the disk. A write of a peer asks twice
         self._compared = 0  # heads

@@ -49,12 +49,14 @@ class DroppedRows:
 
     def snapshot(self) -> Callable[[int, bytes], bool] | None:
         """Returns a `has` that keeps its present answers, or None if no row is hidden."""
-        slots, is_void = self.slots, self._is_void
+        slots = self.slots
+        is_void = self._is_void
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
         """Returns what the flush that begins now writes."""
-        was_stored, self._is_stored = self._is_stored, bool(self.slots or self.unreclaimed_bytes)
+        was_stored = self._is_stored
+        self._is_stored = bool(self.slots or self.unreclaimed_bytes)
         if self._is_stored:
             return [(KEY, msgpack.encode((self.slots, self.ranges, self.unreclaimed_bytes)))]
         return [(KEY, b"")] if was_stored else []

@@ -109,7 +109,8 @@ class Flush:
     def abort(self) -> None:
         """Give up. If the engine is finishing the flush, it either has the records, or has failed."""
         if self._writing:
-            self._writing, self._steps = False, None
+            self._writing = False
+            self._steps = None
             self._remove_files()
 
     def _fail(self, error: BaseException) -> None:
@@ -167,7 +168,8 @@ class Flush:
             size += len(record)
             if size >= RUN_BYTES:
                 writer.add(run)
-                run, size = [], 0
+                run = []
+                size = 0
                 yield
         if run:
             writer.add(run)
@@ -175,7 +177,8 @@ class Flush:
 
     def _in_worker(self, job: Callable[[], T]) -> Generator[None, None, T]:
         """Returns or raises what the job does."""
-        self._paused_steps, self._steps = self._steps, None
+        self._paused_steps = self._steps
+        self._steps = None
         self._worker.submit(job, self._job_done)
         yield
         result: T | BaseException = self._result
@@ -187,7 +190,8 @@ class Flush:
     def _job_done(self, result: object) -> None:
         self._result = result
         if self._writing:
-            self._steps, self._paused_steps = self._paused_steps, None
+            self._steps = self._paused_steps
+            self._paused_steps = None
 
     def _finished(self, outcome: FlushWriter | BaseException | None) -> None:
         if isinstance(outcome, BaseException):
@@ -201,7 +205,8 @@ class Flush:
 
     def _move(self) -> Iterator[None]:
         yield from self._pages.commit()
-        tables, moved = self._tables, 0
+        tables = self._tables
+        moved = 0
         for slot in _used_slots(tables):
             records = iter((table := tables[slot]).items())
             move = self._cache.pass_by if slot in self.uncached else self._cache.insert_flushed

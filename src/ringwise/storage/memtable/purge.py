@@ -59,7 +59,8 @@ def range_of(prefix: bytes) -> tuple[bytes, bytes]:
 
 def without(ranges: Ranges, prefixes: Iterable[bytes]) -> Ranges:
     """Returns the ranges with a gap for each of the prefixes."""
-    gaps, parts = [range_of(each) for each in sorted(prefixes)], []
+    gaps = [range_of(each) for each in sorted(prefixes)]
+    parts = []
     for low, high in ranges:
         inside = gaps[bisect_left(gaps, (low,)) : bisect_left(gaps, (high,))]
         borders = [low, *chain.from_iterable(inside), high]
@@ -86,7 +87,8 @@ class VoidRows:
         self.size_bytes += size_bytes
 
     def add_unknown(self) -> None:
-        self.slots, self.size_bytes = bytearray(b"\1") * ALL_SLOTS, inf
+        self.slots = bytearray(b"\1") * ALL_SLOTS
+        self.size_bytes = inf
 
 
 class Purge:
@@ -169,7 +171,8 @@ class Purge:
             self._rows.is_dropped |= bool(dropped_ranges)
 
     def _purge_memory(self) -> Iterator[None]:
-        is_in_ranges, slots = void_test(self._void), self._slots
+        is_in_ranges = void_test(self._void)
+        slots = self._slots
         is_void = (
             (lambda row_key: slots[slot_of_row(row_key)] == 1 and is_in_ranges(row_key)) if slots else is_in_ranges
         )

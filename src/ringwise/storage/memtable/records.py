@@ -108,14 +108,21 @@ class Records:
             summaries, engine, worker, self.layers, self._walks, lambda: self._reads.flushes, self._ingested
         )
         due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
-        self.due, self.read_remains = due.find, due.read_remains
-        self.load, self.digests = self._reads.load, self._listings.digests
-        self.part_hashes, self.records_in = self._listings.part_hashes, self._listings.records_in
-        self.fold, self.settle, self.counts = summaries.fold, summaries.settle, summaries.counts
+        self.due = due.find
+        self.read_remains = due.read_remains
+        self.load = self._reads.load
+        self.digests = self._listings.digests
+        self.part_hashes = self._listings.part_hashes
+        self.records_in = self._listings.records_in
+        self.fold = summaries.fold
+        self.settle = summaries.settle
+        self.counts = summaries.counts
         self.set_memory_buckets = self.memory.set_buckets
         self._expiries: Expiries | None = None
-        self._written_slots, self._written_row_keys = summaries.written_slots, summaries.written_row_keys
-        self._written_before, self._written_records = summaries.written_before, summaries.written_records
+        self._written_slots = summaries.written_slots
+        self._written_row_keys = summaries.written_row_keys
+        self._written_before = summaries.written_before
+        self._written_records = summaries.written_records
         self._aside = summaries.aside
 
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
@@ -176,7 +183,8 @@ class Records:
     def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
         """`put` of no record in the place of each `present` one. The rows are of one incarnation."""
         # hot path
-        tables, nothing = self.tables, [b""] * len(row_keys)
+        tables = self.tables
+        nothing = [b""] * len(row_keys)
         for slot, row_key in zip(slots, row_keys, strict=True):
             tables[slot][row_key] = b""
         self._note_written(slots, row_keys, present, nothing)
@@ -211,7 +219,8 @@ class Records:
             replaced = bytearray(b"\x01") * len(row_keys)
             for position in others:
                 replaced[position] = 0
-            slots, row_keys = tuple(compress(slots, replaced)), tuple(compress(row_keys, replaced))
+            slots = tuple(compress(slots, replaced))
+            row_keys = tuple(compress(row_keys, replaced))
             records = list(compress(records, replaced))
         self._note_written(slots, row_keys, before, records)
         if self._memory_buckets:
@@ -227,8 +236,10 @@ class Records:
             is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
             if True not in is_new:
                 return
-            slots, row_keys = compress(slots, is_new), compress(row_keys, is_new)
-            before, records = compress(before, is_new), compress(records, is_new)
+            slots = compress(slots, is_new)
+            row_keys = compress(row_keys, is_new)
+            before = compress(before, is_new)
+            records = compress(records, is_new)
         self._written_slots += slots
         self._written_row_keys += row_keys
         self._written_before += before
@@ -302,7 +313,9 @@ class Records:
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
         summaries = self._summaries
         if not buckets:
-            self._expiries, summaries.note_expiry, summaries.deaths.kept_from = None, None, NO_SECOND
+            self._expiries = None
+            summaries.note_expiry = None
+            summaries.deaths.kept_from = NO_SECOND
             return
         if self._expiries is None:
             self._expiries = Expiries(summaries, self._engine, self._worker, self.peek_many)
@@ -421,8 +434,11 @@ class Records:
     def _put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Puts the records whose keys are surely absent. Returns the positions of the others."""
         # hot path
-        complete, complete_in = self._complete, self._complete_in
-        tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
+        complete = self._complete
+        complete_in = self._complete_in
+        tables = self.tables
+        frozen = self._frozen or self.tables
+        get_now = self._engine.get_now
         cached = self._cache.peek_many(slots, row_keys)
         ingested_slots = self._ingested.slots
         others: list[int] = []
@@ -445,7 +461,8 @@ class Records:
             is_put = bytearray(b"\x01") * len(row_keys)
             for at in others:
                 is_put[at] = 0
-            slots, row_keys = list(compress(slots, is_put)), list(compress(row_keys, is_put))
+            slots = list(compress(slots, is_put))
+            row_keys = list(compress(row_keys, is_put))
             records = list(compress(records, is_put))
         self._note_written(slots, row_keys, [b""] * len(row_keys), records)
         return others
@@ -470,7 +487,8 @@ class Records:
             of_buckets = [row_key for bucket in self._memory_buckets.values() for row_key in bucket.row_keys(first)]
             cached = self._cache.row_keys(first) if number < self._cache.shard_count else []
             for row_key in cached + of_buckets:
-                slot, is_live = slot_of_row(row_key), self._live is None or row_key[:BUCKET_BYTES] in self._live
+                slot = slot_of_row(row_key)
+                is_live = self._live is None or row_key[:BUCKET_BYTES] in self._live
                 if is_live and lost.covers(storage_key(slot, row_key)):
                     self._rewrite(slot, row_key)
                 count += 1

@@ -159,7 +159,8 @@ class SlotDrops:
 
     def end_reclaiming(self, has_succeeded: bool) -> bool:
         """Returns whether a flush has to store that the space is back."""
-        size_bytes, self._reclaiming_bytes = self._reclaiming_bytes * has_succeeded, 0
+        size_bytes = self._reclaiming_bytes * has_succeeded
+        self._reclaiming_bytes = 0
         self._dropped.unreclaimed_bytes -= size_bytes
         return size_bytes > 0
 
@@ -189,7 +190,8 @@ class SlotDrops:
 
     def _slots_with_rows(self, slots: Iterator[int], ranges: Ranges) -> set[int]:
         """Returns those of the slots in which the memtable has a row of the ranges."""
-        tables, is_in_ranges = self._memtable(), void_test(ranges)
+        tables = self._memtable()
+        is_in_ranges = void_test(ranges)
         return {slot for slot in slots if tables[slot] and any(map(is_in_ranges, tables[slot]))}
 
     def _hide(self, slots: Sequence[int], ranges: Ranges) -> None:
@@ -203,7 +205,8 @@ class SlotDrops:
         self._restart_reads()
 
     def _begin_purge(self, steps: Iterator[None]) -> None:
-        dropped, rows = self._dropped, VoidRows()
+        dropped = self._dropped
+        rows = VoidRows()
         rows.slots[:] = dropped.slots
         self._steps = steps
         self._purge = Purge(
@@ -221,7 +224,8 @@ class SlotDrops:
 
     def _forget_marks(self) -> Iterator[None]:
         """Removes what tombstone collection remembers of the rows."""
-        remains, has = self._summaries.remains, self._dropped.has
+        remains = self._summaries.remains
+        has = self._dropped.has
         row_keys = list(remains.by_row)
         for at in range(0, len(row_keys), RUN_ROWS):
             remains.strike_out(
@@ -233,13 +237,15 @@ class SlotDrops:
     def _empty_summaries(self, slots: Sequence[int]) -> Iterator[None]:
         """Saves the scrub the slots that nobody has written since the drop. No further flush begins before this has ended."""
         yield from self._forget_marks()
-        summaries, is_hidden = self._summaries, self._dropped.has
+        summaries = self._summaries
+        is_hidden = self._dropped.has
         for slot in slots:
             is_written = any(not row_key.startswith(HINTS.prefix) for row_key in self._memtable()[slot])
             if not (is_written or self._engine.damage.lost):
                 for prefix in filter(partial(is_hidden, slot), list(summaries.buckets)):
                     if slot in (bucket := summaries.buckets[prefix]).entries:
                         summaries.add(slot, prefix, SlotSummary().minus(bucket.of(slot)))
-                summaries.unknown[slot], summaries.tree.ready[slot] = 0, 1
+                summaries.unknown[slot] = 0
+                summaries.tree.ready[slot] = 1
             yield
         self.is_emptying = False

@@ -53,9 +53,13 @@ class PageFlush:
         for records that were lost with a page, also if they are replaced by now. `on_stored` gets the slot and
         the row key of each collection whose pages are stored."""
         self._on_stored = on_stored
-        self._tables, self._reader, self._free_list = tables, reader, NextFreeList(free_list, now_ms)
-        self._position, self._may_page = position, may_page
-        self._unprepared, self._damaged = {**paged, **damaged}, damaged
+        self._tables = tables
+        self._reader = reader
+        self._free_list = NextFreeList(free_list, now_ms)
+        self._position = position
+        self._may_page = may_page
+        self._unprepared = {**paged, **damaged}
+        self._damaged = damaged
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
         self._stagings = stagings
         self._staged: list[StagingWriter | PageUnreadable] = []  # in their order
@@ -101,7 +105,8 @@ class PageFlush:
 
     def _is_small_change(self, row_key: bytes, slot: int) -> bool:
         """Says whether the record differs from its stored head in only a few pages."""
-        key, record = storage_key(slot, row_key), self._tables[slot].get(row_key, b"")
+        key = storage_key(slot, row_key)
+        record = self._tables[slot].get(row_key, b"")
         if (stored := snapshot_in(record)) is None or key in self._lost_before or not self._may_have_pages(key):
             return False
         return stored.key == key and stored.is_stored_head and memory_size_of(record) <= PREPARED_ON_LOOP
@@ -166,7 +171,8 @@ class PageFlush:
     def commit(self) -> Iterator[None]:
         """The engine has all rows. Step by step, the written pages move from the frozen memtable to their cache."""
         self._free_list.commit()
-        self._reader.unfinished, cache = {}, self._reader.cache
+        self._reader.unfinished = {}
+        cache = self._reader.cache
         while self._writers:
             _, (slot, row_key, writer) = self._writers.popitem()
             record = writer.commit()

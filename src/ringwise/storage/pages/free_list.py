@@ -77,7 +77,8 @@ class NextFreeList:
     """The list as one flush leaves it. All generations are named by their prefix."""
 
     def __init__(self, present: FreeList, now_ms: float) -> None:
-        self._present, self._now_ms = present, now_ms
+        self._present = present
+        self._now_ms = now_ms
         self._count = len(present.freed)  # the scrub may append more meanwhile
         self.deleted = present.unused(now_ms)
         self._kept: defaultdict[bytes, list[FreedPages]] = defaultdict(list)

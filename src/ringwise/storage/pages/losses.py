@@ -32,8 +32,11 @@ class LostCollections:
         on_lost: Callable[[int, bytes], None],
     ) -> None:
         """`on_lost` takes the record out of the memtable."""
-        self._reader, self._summaries, self._reads = reader, summaries, reads
-        self._peek, self._on_lost = peek, on_lost
+        self._reader = reader
+        self._summaries = summaries
+        self._reads = reads
+        self._peek = peek
+        self._on_lost = on_lost
 
     def judge_faults(self) -> None:
         """Loses the records that need one of the pages which were found damaged since the last call."""

@@ -97,7 +97,8 @@ class StoredSnapshot(Snapshot):
 
     def load(self, reference: Reference) -> Page:
         # hot path
-        key, cache = self.prefix + reference[:NUMBER_BYTES], self.reader.cache
+        key = self.prefix + reference[:NUMBER_BYTES]
+        cache = self.reader.cache
         page = cache.get(key)
         if page is None:
             cache.insert(key, page := self._read(key, reference))

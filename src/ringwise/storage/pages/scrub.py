@@ -40,7 +40,10 @@ class PageScrub:
         account: Account,
     ) -> None:
         """`due`: the (slot, bucket) to read, which the scrub of records adds to."""
-        self._engine, self._worker, self._free_list, self._due = engine, worker, free_list, due
+        self._engine = engine
+        self._worker = worker
+        self._free_list = free_list
+        self._due = due
         self._account = account
         self._reads: Iterator[int] | None = None
         self._unnamed: list[FreedPages] = []
@@ -83,8 +86,10 @@ class PageScrub:
             yield 0
 
     def _read_slot(self, slot: int, bucket: bytes) -> Iterator[int]:
-        reader, first = self._engine.pages, first_storage_key(bucket, slot << POSITION_BITS)
-        start, may_free = slot.to_bytes(2) + bucket, not reader.unfinished
+        reader = self._engine.pages
+        first = first_storage_key(bucket, slot << POSITION_BITS)
+        start = slot.to_bytes(2) + bucket
+        may_free = not reader.unfinished
         unnamed = yield from self._generations(pages_of(first), behind_pages(first))
         unnamed = unnamed and unnamed - reader.generations_in_use()
         for low, high in (start, pages_of(first)), (behind_pages(first), start + _BEHIND):

@@ -68,7 +68,10 @@ class _PageWriter:
 
     def __init__(self, reader: PageReader, key: bytes, before: Snapshot, free_list: NextFreeList) -> None:
         self.pages: list[tuple[bytes, Page]] = []  # with their storage keys, ascending
-        self._reader, self._key, self._before, self._free_list = reader, key, before, free_list
+        self._reader = reader
+        self._key = key
+        self._before = before
+        self._free_list = free_list
         is_own = isinstance(before, StoredSnapshot) and before.reader is reader and before.key == key
         self._own = cast("StoredSnapshot", before) if is_own else None  # its generation goes on
         self._stored = self._own if self._own and self._own.is_stored_head else self._stored_snapshot()
@@ -83,7 +86,8 @@ class _PageWriter:
 
     def _write(self, trees: Sequence[Tree], unique: bytes, token: object = None) -> tuple[Generation, list[Page]]:
         """Fills `pages`, and returns the roots. `unique` names a new generation. The pages in memory get the `token`."""
-        own, stored = self._own, self._stored
+        own = self._own
+        stored = self._stored
         earlier = stored.generation if stored else Generation(b"")
         last = own.generation if own else Generation(xxh3_128_digest(self._key + earlier.name + unique))
         prefix = pages_of(self._key) + last.name
@@ -150,7 +154,8 @@ class CollectionWriter(_PageWriter):
             self.row = as_one_row(self._with_trees(), may_page)
         else:
             self.row = encoded(record)
-        stored, own = self._stored, self._own
+        stored = self._stored
+        own = self._own
         self._shares_pages = bool(self._kept and stored and own and stored.prefix == own.prefix)
         unkept = chain.from_iterable(map(self._unkept, stored.roots if stored else ()))
         first = frozenset(islice(unkept, FEW_FREED))
@@ -162,7 +167,8 @@ class CollectionWriter(_PageWriter):
 
     def free_pages(self, was_lost: bool) -> None:
         """A damaged page goes at once, because each check and backup fails while the disk has it."""
-        stored, free_list = self._stored, self._free_list
+        stored = self._stored
+        free_list = self._free_list
         if stored is not None and was_lost and not self._shares_pages:
             free_list.deleted.append(FreedPages(stored.prefix, self._freed))
         elif stored is not None:
@@ -176,7 +182,8 @@ class CollectionWriter(_PageWriter):
 
     def commit(self) -> bytes:
         """The engine has the rows. Returns the record without the pages that it need not keep in memory any more."""
-        stored, before = self._stored, self._before
+        stored = self._stored
+        before = self._before
         self._after.found_names = before.found_names
         if self._own is not None:
             before.flushed = Flushed(self._after, self._token, self._gone)
@@ -192,7 +199,8 @@ class CollectionWriter(_PageWriter):
 
     def _write_pages(self, state: IndexedCollection, position: int) -> bytes:
         """Returns the head."""
-        trees, own = state.trees, self._own
+        trees = state.trees
+        own = self._own
         generation, roots = self._write(trees, b"%b%d" % (state[CHECKSUM], position), self._token)
         if own is not None and own is not self._stored:
             # Other states have counted on from the same one, and no two heads may have the same generation.

@@ -110,14 +110,18 @@ class BucketSummary(BucketTree):
         """
         self.rewrite()
         super().__init__()
-        self.packed_counts, self.total, self.changed, self.is_void = [], 0, {}, True
+        self.packed_counts = []
+        self.total = 0
+        self.changed = {}
+        self.is_void = True
 
     def freeze(self) -> FrozenBucket:
         """Returns the changed slots for a flush. They keep their present summaries there until `flushed` is called."""
         if self._stale:
             self._stale.update(self.changed)
         self._frozen = FrozenBucket(self, self._stale or self.changed)
-        self.changed, self._stale = {}, set()
+        self.changed = {}
+        self._stale = set()
         return self._frozen
 
     def flushed(self) -> None:
@@ -129,9 +133,12 @@ class FrozenBucket:
 
     def __init__(self, bucket: BucketSummary, slots: Collection[int]) -> None:
         self.slots = slots
-        self._entries, self._free_entries = bucket.entries, bucket.free_entries
-        self._numbers, self._hashes = bucket.leaf_numbers, bucket.leaf_hashes
-        self._roots, self._counts = bucket.root_hashes, bucket.packed_counts
+        self._entries = bucket.entries
+        self._free_entries = bucket.free_entries
+        self._numbers = bucket.leaf_numbers
+        self._hashes = bucket.leaf_hashes
+        self._roots = bucket.root_hashes
+        self._counts = bucket.packed_counts
         self._kept: dict[int, _Entry] = {}
 
     def keep(self, slot: int, entry: int) -> None:
@@ -148,7 +155,8 @@ class FrozenBucket:
             return encode_leaves(numbers, hashes, root), root, counts
         if (entry := self._entries.get(slot)) is None:
             return b"", 0, 0
-        root, counts = self._roots[entry], self._counts[entry]
+        root = self._roots[entry]
+        counts = self._counts[entry]
         leaves = encode_leaves(self._numbers[entry], self._hashes[entry], root)
         if not (leaves or root or counts):
             self._free_entries.append(self._entries.pop(slot))

@@ -96,7 +96,8 @@ class ReplayedRows:
     def _compare(self, tables: list[tuple[int, Table]]) -> _Result:
         """In a worker."""
         # hot path: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out.
-        result, hashed = _Result({}, [], set(), {}), xxh3_64_intdigest
+        result = _Result({}, [], set(), {})
+        hashed = xxh3_64_intdigest
         groups: dict[tuple[int, bytes], list[tuple[bytes, bytes]]] = defaultdict(list)
         for slot, table in tables:
             for row in table.items():
@@ -122,7 +123,8 @@ class ReplayedRows:
                 else:
                     if has_pages(intact):
                         result.paged[row_key] = slot
-                    life, life_before = lifetime(record), lifetime(intact)
+                    life = lifetime(record)
+                    life_before = lifetime(intact)
                     terms = term(row_key, record[:CHECKSUM_BYTES]) ^ term(row_key, intact[:CHECKSUM_BYTES])
                     counted += counts.pack(row_key, record, life) - counts.pack(row_key, intact, life_before)
                     if self._summaries.deaths.needs_entry(life, life_before.due_ms):

@@ -68,7 +68,8 @@ class FrozenDeaths:
 
     def _new_rows(self) -> Iterator[tuple[bytes, bytes]]:
         for second in sorted(self.entries):
-            row_keys, values = iter(self.entries[second]), []
+            row_keys = iter(self.entries[second])
+            values = []
             while some := list(islice(row_keys, ROW_KEYS)):
                 values.append(msgspec.msgpack.encode(some))
             yield from sorted((_key_of(self._kind, second) + xxh3_64_digest(value), value) for value in values)
@@ -129,9 +130,11 @@ class DeathIndex:
 
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
         """`then` gets about `limit` row keys that are due, the earliest first. They stay in the index until `drop_taken`."""
-        self.now_ms, last = until_ms, min(until_ms // 1000, self.kept_from - 1)
+        self.now_ms = until_ms
+        last = min(until_ms // 1000, self.kept_from - 1)
         if 0 < self._again_ms <= until_ms:
-            self._again_ms, self._next_key = 0, self._kind
+            self._again_ms = 0
+            self._next_key = self._kind
         start = self._next_key
         if start is not None and _second_in(start) <= min([last, *self._seconds[:1]]):
             self._first_flushed = _SECOND_MAX
@@ -157,7 +160,10 @@ class DeathIndex:
         for row_key in self._in_hand[0]:
             self.add(row_key, self.now_ms)
         self._frozen = FrozenDeaths(self._kind, self._entries, self._taken)
-        self._entries, self._seconds, self._taken, self.unflushed = {}, [], set(), 0
+        self._entries = {}
+        self._seconds = []
+        self._taken = set()
+        self.unflushed = 0
         return self._frozen
 
     def flushed(self) -> None:

@@ -70,7 +70,8 @@ class DueRecords:
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
         """One question at a time. After an outage, the parked records and the others take turns."""
-        deaths, parked = self._summaries.deaths, self._summaries.parked
+        deaths = self._summaries.deaths
+        parked = self._summaries.parked
         deaths.is_parking = question.on_dead is not None or parked.first_ms <= question.until_ms
         self._index = parked if self._index is deaths and self._parked_ms(question) <= question.until_ms else deaths
         self._index.take(question.until_ms, question.limit, partial(self._look_up, question, then))
@@ -83,7 +84,8 @@ class DueRecords:
         self._judge_all(DueQuestion(until_ms, len(row_keys), _NO_SLOTS, bool, 0), row_keys, lambda _: then())
 
     def _look_up(self, question: DueQuestion, then: DueCallback, taken: list[bytes]) -> None:
-        summaries, known = self._summaries, self._summaries.remains
+        summaries = self._summaries
+        known = self._summaries.remains
         summaries.settle_rows(taken)  # or the index would compare the next change with a state before this one
         gone = known.take_gone(taken)
         row_keys = [
@@ -97,7 +99,8 @@ class DueRecords:
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
         """Of settled rows. It keeps the remains of the dead ones."""
-        slots, known = list(map(slot_of_row, row_keys)), self._summaries.remains
+        slots = list(map(slot_of_row, row_keys))
+        known = self._summaries.remains
         verdicts: list[Verdict] = []
         cold: list[tuple[int, bytes]] = []
         collections: list[Found] = []
@@ -137,7 +140,8 @@ class DueRecords:
         self, question: DueQuestion, rows: list[tuple[int, bytes]], keys: list[bytes], collections: list[Found]
     ) -> tuple[list[Verdict], list[Found]]:
         """In a worker. It leaves short values to the event loop, with which it would contend for the interpreter."""
-        verdicts, short = [], []
+        verdicts = []
+        short = []
         for (slot, row_key), record in zip(rows, read_each(self._engine, keys, READ_KEYS), strict=True):
             if record and len(record) <= SHORT_BYTES and is_simple(record):
                 short.append((slot, row_key, record))
@@ -148,8 +152,10 @@ class DueRecords:
     def _judge(self, question: DueQuestion, slot: int, row_key: bytes, record: bytes | None) -> Verdict:
         if record is None:  # damaged: it is looked at again, when the scrub or a client has had it repaired (S4)
             return Verdict(slot, row_key, 0, b"")
-        life, until_ms = lifetime(record), question.until_ms
-        due_ms, has_expired = life.due_ms, 0 < life.ends_ms <= until_ms
+        life = lifetime(record)
+        until_ms = question.until_ms
+        due_ms = life.due_ms
+        has_expired = 0 < life.ends_ms <= until_ms
         is_due = due_ms <= until_ms and question.wanted[slot] and row_key[:BUCKET_BYTES] in self._summaries.live
         stays = question.is_held_up or life.lingers or life.ends_ms < until_ms - OVERDUE_PAUSES * question.pause_ms
         verdict = Verdict(slot, row_key, due_ms if has_expired else life.look_ms, record[:CHECKSUM_BYTES])
@@ -174,7 +180,8 @@ class DueRecords:
         summaries = self._summaries
         if not summaries.expired.count:
             verdicts = [each for each in verdicts if each.marked_size]
-        slots, row_keys = [each.slot for each in verdicts], [each.row_key for each in verdicts]
+        slots = [each.slot for each in verdicts]
+        row_keys = [each.row_key for each in verdicts]
         summaries.settle_rows(row_keys)
         again = []
         for each, record in zip(verdicts, self._peek(slots, row_keys), strict=True):
@@ -188,7 +195,9 @@ class DueRecords:
     def _answer(
         self, question: DueQuestion, then: DueCallback, looked: int, flushes: int, verdicts: list[Verdict]
     ) -> None:
-        now_ms, pause_ms, deaths = question.until_ms, question.pause_ms, self._summaries.deaths
+        now_ms = question.until_ms
+        pause_ms = question.pause_ms
+        deaths = self._summaries.deaths
 
         def next_look_ms(due_ms: int) -> int:
             if due_ms > now_ms:

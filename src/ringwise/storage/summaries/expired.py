@@ -53,8 +53,10 @@ class ExpiredKeys:
 
     def mark(self, slot: int, row_key: bytes, size: int | None) -> None:
         """Sets the mark of a row that counts with this size. None takes it away."""
-        hashed, prefix = xxh3_64_digest(row_key), row_key[:BUCKET_BYTES]
-        name, mark = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2), slot.to_bytes(2) + hashed[2:]
+        hashed = xxh3_64_digest(row_key)
+        prefix = row_key[:BUCKET_BYTES]
+        name = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2)
+        mark = slot.to_bytes(2) + hashed[2:]
         group = self._groups.get(name, b"")
         at = group.find(mark)
         while at > 0 and at % MARK_BYTES:
@@ -70,7 +72,8 @@ class ExpiredKeys:
 
     def _count(self, prefix: bytes, marks: bytes, sign: int) -> None:
         if prefix not in self._by_slot:
-            self._by_slot[prefix], self._bytes_by_slot[prefix] = Counter(), Counter()
+            self._by_slot[prefix] = Counter()
+            self._bytes_by_slot[prefix] = Counter()
         for slot, size in iter_unpack(">H6xI", marks):
             self._by_slot[prefix][slot % ALL_SLOTS] += sign
             self._bytes_by_slot[prefix][slot % ALL_SLOTS] += sign * size
@@ -91,8 +94,10 @@ class ExpiredKeys:
     def clear_rows(self, is_void: Callable[[int, bytes], bool]) -> Iterator[None]:
         """Takes away the marks that `is_void` accepts by their slot and their bucket, one group in each step."""
         for name in list(self._groups):
-            group, prefix = self._groups.get(name, b""), name[:BUCKET_BYTES]
-            kept, void = bytearray(), bytearray()
+            group = self._groups.get(name, b"")
+            prefix = name[:BUCKET_BYTES]
+            kept = bytearray()
+            void = bytearray()
             for slot, at in zip(iter_unpack(">H10x", group), range(0, len(group), MARK_BYTES), strict=True):
                 (void if is_void(slot[0] % ALL_SLOTS, prefix) else kept).extend(group[at : at + MARK_BYTES])
             if void:
@@ -103,7 +108,8 @@ class ExpiredKeys:
 
     def load(self, key: bytes, group: bytes) -> None:
         """Takes a row of the engine."""
-        name, group = key[len(KEYS) :], group[: len(group) // MARK_BYTES * MARK_BYTES]
+        name = key[len(KEYS) :]
+        group = group[: len(group) // MARK_BYTES * MARK_BYTES]
         self._groups[name] = group
         self._count(name[:BUCKET_BYTES], group, 1)
 
@@ -116,7 +122,8 @@ class ExpiredKeys:
 
     def freeze(self) -> Callable[[], Iterator[Pairs]]:
         """What a flush writes: the changed rows in ascending order, in short runs."""
-        rows, self._unsized = [(key, b"") for key in self._unsized], []
+        rows = [(key, b"") for key in self._unsized]
+        self._unsized = []
         rows += [(KEYS + name, self._groups[name]) for name in sorted(self._changed)]
         for name in self._changed:
             if not self._groups[name]:

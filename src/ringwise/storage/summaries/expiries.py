@@ -40,8 +40,11 @@ class Expiries:
     """Of one store, since events were turned on."""
 
     def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
-        self._summaries, self._deaths = summaries, summaries.deaths
-        self._engine, self._worker, self._peek = engine, worker, peek
+        self._summaries = summaries
+        self._deaths = summaries.deaths
+        self._engine = engine
+        self._worker = worker
+        self._peek = peek
         self._second = -1  # that is being read
         self._due: list[bytes] = []  # its row keys, the earliest last
         self._next_row: bytes | None = None  # of its entries in the engine
@@ -52,7 +55,8 @@ class Expiries:
 
     def watch(self, buckets: frozenset[bytes]) -> None:
         if buckets - self._buckets:
-            self._deaths.kept_from, self._reads_past = 0, True
+            self._deaths.kept_from = 0
+            self._reads_past = True
         self._buckets = buckets
 
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
@@ -81,10 +85,12 @@ class Expiries:
             return
         if not self._due and self._next_row is None and until_ms // 1000 != self._second:
             first, self._second = min(self._second + 1, until_ms // 1000), until_ms // 1000  # the clock may be set back
-            first, self._reads_past = 0 if self._reads_past else first, False
+            first = 0 if self._reads_past else first
+            self._reads_past = False
             self._deaths.kept_from = first
             in_memory, self._next_row = self._deaths.between(first, self._second)
-            self._due, self._late = [*reversed(in_memory), *self._late], {}
+            self._due = [*reversed(in_memory), *self._late]
+            self._late = {}
         if self._next_row is not None and len(self._due) < PAGE_KEYS:
             self._submit(partial(self._deaths.read, self._next_row, self._second, 8 * PAGE_KEYS), self._add_page)
         elif self._due:

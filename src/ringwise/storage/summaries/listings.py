@@ -160,7 +160,8 @@ class Listings:
             self._begin(listing)
             return
         listing.older.update((entry.row_key, entry) for entry in read)
-        rows, wanted = listing.rows, listing.wanted
+        rows = listing.rows
+        wanted = listing.wanted
         summaries.fold()
         for row_key in sorted((summaries.folded or set()).difference(row_key for _, row_key in rows)):
             slot = slot_of_row(row_key)
@@ -191,7 +192,8 @@ class Listings:
         self._begin(listing)
 
     def _end(self, listing: Listing, entries: list[Entry] | None) -> None:
-        self.is_busy, self._summaries.folded = False, None
+        self.is_busy = False
+        self._summaries.folded = None
         listing.then(entries, listing.start if entries is None else listing.upto)
         del listing.then  # It may refer to the listing, and that cycle would keep all the rows.
         self._next()
@@ -208,7 +210,8 @@ class Listings:
 
     def _correct_leaves(self, numbers: range, entries: list[Entry]) -> None:
         """`entries` has all rows of these leaves."""
-        summaries, tree = self._summaries, self._summaries.tree
+        summaries = self._summaries
+        tree = self._summaries.tree
         wrong: dict[tuple[bytes, int], int] = {}  # by bucket and leaf: the difference between the rows and the tree
         for slot, row_key, digest, *_ in entries:
             name = row_key[:BUCKET_BYTES], leaf_of(slot, key_of(row_key))

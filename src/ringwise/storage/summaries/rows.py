@@ -29,8 +29,10 @@ from ringwise.storage.summaries.summaries import Summaries
 
 RUN_ROWS = 64  # These take a fraction of a slice.
 LOADED_ROWS = 4_096
-_SLOT_KEYS, _HEAD_KEY = SUMMARY_KEYS + b"s\0\0\0", SUMMARY_KEYS + b"t\0\0\0"
-_COUNTS_AT, _LEAVES_AT = 8, 8 + PACKED_BYTES
+_SLOT_KEYS = SUMMARY_KEYS + b"s\0\0\0"
+_HEAD_KEY = SUMMARY_KEYS + b"t\0\0\0"
+_COUNTS_AT = 8
+_LEAVES_AT = 8 + PACKED_BYTES
 _CHECK_MASK = (1 << 64) - 1
 
 
@@ -51,7 +53,8 @@ class FrozenSummaries:
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
         """It completes the head."""
-        self._deaths, self._parked = summaries.deaths.freeze(), summaries.parked.freeze()
+        self._deaths = summaries.deaths.freeze()
+        self._parked = summaries.parked.freeze()
         self._expired = summaries.expired.freeze()
         self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.needs_flush}
         self._head = msgspec.structs.replace(
@@ -106,7 +109,8 @@ def load(engine: Engine, summaries: Summaries) -> Head:
         summaries.deaths.is_parking = summaries.parked.find_first()
         is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
-        head, is_right = Head(), False
+        head = Head()
+        is_right = False
     summaries.unknown[:] = head.unknown.ljust(ALL_SLOTS, b"\0")[:ALL_SLOTS] if is_right else b"\1" * ALL_SLOTS
     if not is_right:
         summaries.expired.clear(lambda _: True)
@@ -119,9 +123,11 @@ def load(engine: Engine, summaries: Summaries) -> Head:
 
 def _load_slots(engine: Engine, summaries: Summaries) -> None:
     for key, value in _rows(engine, _SLOT_KEYS):
-        prefix, slot = key[len(_SLOT_KEYS) :][:BUCKET_BYTES], int.from_bytes(key[-2:])
+        prefix = key[len(_SLOT_KEYS) :][:BUCKET_BYTES]
+        slot = int.from_bytes(key[-2:])
         bucket = summaries.buckets.get(prefix) or summaries.buckets.setdefault(prefix, BucketSummary())
-        leaves, root = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES]), int.from_bytes(value[:_COUNTS_AT])
+        leaves = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES])
+        root = int.from_bytes(value[:_COUNTS_AT])
         bucket.load(slot, SlotSummary(leaves, root, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True)))
 
 

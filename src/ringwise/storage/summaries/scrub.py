@@ -83,7 +83,8 @@ class Scrub:
 
     def try_unreadable(self) -> None:
         """The unknown slots that could not be read need not wait any longer."""
-        self._again_ms, self._healings = 0.0, self._healings + 1
+        self._again_ms = 0.0
+        self._healings += 1
 
     def freeze(self, position: int) -> Head:
         """The head for a flush up to this position of the log."""
@@ -92,23 +93,27 @@ class Scrub:
 
     def step(self) -> None:
         """Asks for the next page, if it is time."""
-        summaries, now_ms = self._summaries, self._clock_ms()
+        summaries = self._summaries
+        now_ms = self._clock_ms()
         if self._listings.is_busy or not summaries.live:
             return
         if now_ms >= self._again_ms:
             self._unreadable_upto = 0
-        unknown, (slot, done) = summaries.unknown, divmod(summaries.scrubbed_upto, 1 << POSITION_BITS)
+        unknown = summaries.unknown
+        (slot, done) = divmod(summaries.scrubbed_upto, 1 << POSITION_BITS)
         first_unknown = unknown.find(1, self._unreadable_upto)
         self._account.extra = URGENT if first_unknown >= 0 else 0.0
         if not ((done or first_unknown >= 0 or self._is_pass_due()) and self._account.may_work):
             return
         if not done:
             slot = self._slot if first_unknown < 0 else first_unknown
-            summaries.scrubbed, summaries.scrubbed_upto = {}, slot << POSITION_BITS
+            summaries.scrubbed = {}
+            summaries.scrubbed_upto = slot << POSITION_BITS
         end = min(ALL_SLOTS, slot + PAGE_SLOTS)
         if (other := unknown.find(1 - unknown[slot], slot, end)) >= 0:
             end = other
-        begun, healings = summaries.scrubbed, self._healings
+        begun = summaries.scrubbed
+        healings = self._healings
 
         def listed(entries: list[Entry] | None, upto: int) -> None:
             if begun is not summaries.scrubbed:  # the slot was doubted meanwhile
@@ -130,11 +135,14 @@ class Scrub:
 
     def _add_page(self, asked_ms: float, entries: list[Entry], upto: int) -> None:
         summaries = self._summaries
-        first, last = summaries.scrubbed_upto >> POSITION_BITS, upto >> POSITION_BITS
-        is_unknown, found = summaries.unknown[first], {first: summaries.scrubbed}
+        first = summaries.scrubbed_upto >> POSITION_BITS
+        last = upto >> POSITION_BITS
+        is_unknown = summaries.unknown[first]
+        found = {first: summaries.scrubbed}
         overdue_ms = 0 if summaries.deaths.is_parking else self._wall_ms
         for entry in entries:
-            prefix, of_slot = entry.row_key[:BUCKET_BYTES], found.setdefault(entry.slot, {})
+            prefix = entry.row_key[:BUCKET_BYTES]
+            of_slot = found.setdefault(entry.slot, {})
             row = SlotSummary.of(entry.row_key, term(entry.row_key, entry.digest), entry.counts)
             of_slot[prefix] = of_slot[prefix].plus(row) if prefix in of_slot else row
             if summaries.unknown[entry.slot] or counts.unpack(entry.counts).size_bytes > heads.INLINE_BYTES_MAX:
@@ -144,7 +152,8 @@ class Scrub:
         self.damaged += [(entry.slot, entry.row_key) for entry in entries if entry.is_damaged]
         self._damaged_slots.update(entry.slot for entry in entries if entry.is_damaged)
         self._replace(range(first, last), found)
-        summaries.scrubbed, summaries.scrubbed_upto = found.get(last, {}), upto
+        summaries.scrubbed = found.get(last, {})
+        summaries.scrubbed_upto = upto
         self._pass_on(first, last)
         self._unflushed += len(entries) * is_unknown
         size_bytes = counts.unpack(sum(entry.counts for entry in entries)).size_bytes
@@ -155,7 +164,8 @@ class Scrub:
 
     def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
         """A summary that is known says more than a damaged record, and stays."""
-        summaries, unknown = self._summaries, self._summaries.unknown
+        summaries = self._summaries
+        unknown = self._summaries.unknown
         names = {(slot, prefix) for slot in found if slot in slots for prefix in found[slot]}
         wanted = dict.fromkeys(slots).keys()  # An intersection of two such views walks only the smaller one.
         for prefix, bucket in summaries.buckets.items():
@@ -178,7 +188,8 @@ class Scrub:
         summaries = self._summaries
         self.damaged.append((slot, b""))
         self._account.spend(cost_ms(PAGE_KEYS))
-        summaries.scrubbed, summaries.scrubbed_upto = {}, 0
+        summaries.scrubbed = {}
+        summaries.scrubbed_upto = 0
         if summaries.unknown[slot]:
             self._unreadable_upto, self._again_ms = slot + 1, self._clock_ms() + UNREADABLE_AGAIN_MS
         self._pass_on(slot, slot + 1)

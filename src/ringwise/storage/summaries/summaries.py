@@ -76,7 +76,8 @@ class Summaries:
     ) -> None:
         self.tree = MerkleTree()
         self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
-        self.deaths, self.parked = deaths, parked
+        self.deaths = deaths
+        self.parked = parked
         self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
         self.remains = KnownRemains()
@@ -116,7 +117,8 @@ class Summaries:
         """Only the `live` incarnations are in the tree. The summaries of void ones end; others may be live after a newer
         topology document."""
         self.fold()
-        self.live, self._is_void = live, is_void or self._is_void
+        self.live = live
+        self._is_void = is_void or self._is_void
         self._begin_scrubbed_slot()
         for prefix, bucket in self.buckets.items():
             if bucket.is_void:
@@ -149,7 +151,8 @@ class Summaries:
             self._begin_scrubbed_slot()
 
     def _begin_scrubbed_slot(self) -> None:
-        self.scrubbed, self.scrubbed_upto = {}, self.scrubbed_upto >> POSITION_BITS << POSITION_BITS
+        self.scrubbed = {}
+        self.scrubbed_upto = self.scrubbed_upto >> POSITION_BITS << POSITION_BITS
 
     def add(self, slot: int, prefix: bytes, change: SlotSummary) -> None:
         """Applies a change to the summary of a bucket in a slot."""
@@ -216,16 +219,19 @@ class Summaries:
 
     def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
         """Implements `Store.with_keys`. A `memory` bucket has no roots, so none of its slots is left out."""
-        bucket, expired = self.buckets.get(prefix), self.expired.by_slot(prefix)
+        bucket = self.buckets.get(prefix)
+        expired = self.expired.by_slot(prefix)
         total = counts.unpack(bucket.total if bucket else 0)
         dead = total.records - total.keys + self.expired.count_in(prefix)
         is_set_back = self.deaths.now_ms < self.expired.latest_ms  # Marked keys may be alive again by this clock.
         if bucket is None or dead <= max(limit, total.records // 2) or is_set_back or is_memory_row(prefix):
             return bytearray(), end, {}
-        slots, (first, last) = self.tree.ready.translate(b"\1" + bytes(255)), slots_of_range(start, end)
+        slots = self.tree.ready.translate(b"\1" + bytes(255))
+        (first, last) = slots_of_range(start, end)
         for slot in chain(self.written_slots, map(itemgetter(0), self._unsettled.values())):
             slots[slot] = 1
-        slot, roots = first, {}
+        slot = first
+        roots = {}
         for slot in range(first, min(last, first + SPARSE_SLOTS)):
             entry = bucket.entries.get(slot)
             slots[slot] |= (0 if entry is None else counts.keys_in(bucket.packed_counts[entry])) != expired.get(slot, 0)
@@ -277,7 +283,8 @@ class Summaries:
     def _put_aside(self) -> None:
         """Takes the changes of unsettled rows out of the journal."""
         # hot path
-        aside, rows = self.aside, self._unsettled
+        aside = self.aside
+        rows = self._unsettled
         if (
             not rows
             or len(aside) >= ASIDE_MAX
@@ -300,16 +307,23 @@ class Summaries:
     def _fold(self, limit: int) -> bool:
         # hot path: `key_of`, `SlotSummary.of` and `add_terms` are written out.
         columns = self._journal
-        unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
-        scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
-        known, gone = self.remains, []
+        unsettled = self._unsettled
+        hashed = xxh3_64_intdigest
+        all_roots = self.tree.roots
+        scrubbed_slot = self.scrubbed_upto >> POSITION_BITS
+        prefix = HINTS.prefix
+        bucket = None
+        known = self.remains
+        gone = []
         struck = (
             known.strike_out(self.written_row_keys[:limit]) if known.by_row or known.gone or known.reading else None
         )
         for _, slot, row_key, before, record in zip(range(limit), *columns, strict=False):
             if row_key[_PREFIX] != prefix:
                 prefix = row_key[:BUCKET_BYTES]
-                bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
+                bucket = self.bucket_of(prefix)
+                is_hashed = not is_memory_row(prefix)
+                is_live = prefix in self.live
             if bucket is None:
                 continue
             if (entry := bucket.changed.get(slot)) is None:

@@ -30,13 +30,17 @@ class PartHashes(RecordPage):
 
     def __init__(self, start: int, end: int, part_bits: int) -> None:
         super().__init__(BYTES_MAX)
-        self._start, self._part_bits = start, part_bits
+        self._start = start
+        self._part_bits = part_bits
         self._hashes = [0] * (end - start >> part_bits)
 
     def add_memory(self, live: Collection[bytes]) -> None:
         """Hashes those of the records `in_memory` that lie in the range. They hide the same rows of the engine."""
-        hashes, hashed, part_bits = self._hashes, xxh3_64_intdigest, self._part_bits
-        start, count = self._start % (1 << POSITION_BITS), len(hashes)
+        hashes = self._hashes
+        hashed = xxh3_64_intdigest
+        part_bits = self._part_bits
+        start = self._start % (1 << POSITION_BITS)
+        count = len(hashes)
         for row_key, record in self.in_memory.items():  # hot path: `position_of` and `term` are written out
             part = (hashed(row_key[_KEY]) >> 64 - POSITION_BITS) - start >> part_bits
             if 0 <= part < count and record and row_key[_PREFIX] in live:
@@ -44,7 +48,9 @@ class PartHashes(RecordPage):
 
     def add_stored(self, stored: list[bytes], records: list[bytes]) -> None:
         """Hashes raw rows of the engine, which are in the order of their storage keys."""
-        hashed, newer, first = xxh3_64_intdigest, self.in_memory, 0
+        hashed = xxh3_64_intdigest
+        newer = self.in_memory
+        first = 0
         while first < len(stored):
             group = stored[first][_GROUP]
             prefix = group[2:]

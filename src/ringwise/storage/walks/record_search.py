@@ -44,8 +44,10 @@ class JudgedPage(RecordPage):
         matches: Matches | None,
     ) -> None:
         super().__init__(bytes_max)
-        self._select, self.matches = select, matches
-        self._flushes, self._flushes_before = flushes, flushes()
+        self._select = select
+        self.matches = matches
+        self._flushes = flushes
+        self._flushes_before = flushes()
         self._search_again = search_again
 
     def add(self, row_keys: Iterable[bytes], records: list[bytes]) -> None:
@@ -80,7 +82,8 @@ def search(
         return
     selected: list[tuple[bytes, bytes]] = []
     cold: list[tuple[int, bytes]] = []
-    slots, row_keys = [position >> POSITION_BITS for position, _ in names], [row_key for _, row_key in names]
+    slots = [position >> POSITION_BITS for position, _ in names]
+    row_keys = [row_key for _, row_key in names]
     for slot, row_key, record in zip(slots, row_keys, find(slots, row_keys), strict=True):
         if record is None:
             cold.append((slot, row_key))
@@ -102,7 +105,8 @@ def _read_selected(
     engine: Engine, rows: Sequence[tuple[int, bytes]], select: Select, bytes_max: float
 ) -> list[tuple[bytes, bytes]]:
     records = read_each(engine, [storage_key(slot, row_key) for slot, row_key in rows], READ_KEYS)
-    selected, size = [], 0
+    selected = []
+    size = 0
     for _, row_key in rows:
         record = next(records) if size < bytes_max else None
         size += len(record or b"")

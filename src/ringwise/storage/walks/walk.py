@@ -176,7 +176,8 @@ class Walks:
         return records, upto
 
     def _in_memory(self, walk: _Walk) -> tuple[Rows, int]:
-        layers, end = self._layers(), walk.end
+        layers = self._layers()
+        end = walk.end
         first = walk.start >> POSITION_BITS
         rows: Rows = []
         count = size = 0
@@ -222,7 +223,8 @@ class Walks:
             return [row for row in rows if newest[row[0] >> POSITION_BITS].get(row[1]) != b""]
         present: Rows = []
         for row in rows:
-            slot, row_key = row[0] >> POSITION_BITS, row[1]
+            slot = row[0] >> POSITION_BITS
+            row_key = row[1]
             record = newest[slot].get(row_key)
             if record is None:
                 record = frozen[0][slot].get(row_key)
@@ -254,7 +256,8 @@ class Walks:
         if error is not None:
             raise error  # a bug
         index.in_worker = False
-        walks, self._unindexed = self._unindexed, []
+        walks = self._unindexed
+        self._unindexed = []
         for walk in walks:
             self._begin(walk)
 
@@ -346,13 +349,16 @@ class _Index:
 
     def _groups_in(self, start: int, end: int) -> list[list[bytes]]:
         """Returns the groups that overlap a range within the slot."""
-        first, last = (start & _POSITION_MASK) >> _GROUP_SHIFT, (end - 1 & _POSITION_MASK) >> _GROUP_SHIFT
+        first = (start & _POSITION_MASK) >> _GROUP_SHIFT
+        last = (end - 1 & _POSITION_MASK) >> _GROUP_SHIFT
         return self._groups[first : last + 1]
 
 
 def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
     """The rows of a slot that the walk lists."""
-    live, start, end = walk.live, walk.start, walk.end
+    live = walk.live
+    start = walk.start
+    end = walk.end
     rows = [
         (position, row_key)
         for row_key in row_keys
@@ -426,14 +432,18 @@ def walk_engine(
                     keys.seek(following.to_bytes(2, "big") + prefixes[0])
                     jumps += 1
                     continue
-                slot, room, room_bytes = stored[:2], limit - len(found), bytes_max - read
+                slot = stored[:2]
+                room = limit - len(found)
+                room_bytes = bytes_max - read
             at = bisect_left(prefixes, stored[2 : 2 + BUCKET_BYTES])
             if at == len(prefixes) or not stored.startswith(prefixes[at], 2):
                 next_slot = (int.from_bytes(slot, "big") + 1).to_bytes(2, "big")
                 keys.seek(next_slot + prefixes[0] if at == len(prefixes) else slot + prefixes[at])
                 jumps += 1
                 continue
-            group, count, read_max = slot + prefixes[at], 0, read + room_bytes
+            group = slot + prefixes[at]
+            count = 0
+            read_max = read + room_bytes
             if is_page(stored):
                 keys.seek(behind_pages(stored))
                 continue
@@ -447,7 +457,9 @@ def walk_engine(
         else:
             is_whole = upto >> POSITION_BITS > position >> POSITION_BITS
             stop = _behind(group) if is_whole else first_storage_key(group[2:], upto)
-            key, value, step = keys.key, keys.value if page else bytes, keys.next
+            key = keys.key
+            value = keys.value if page else bytes
+            step = keys.next
             while True:  # HOT
                 found.append(stored)
                 records.append(record := value())
@@ -461,7 +473,8 @@ def walk_engine(
         return [], upto
     if page is not None and page.matches is not None:
         are_matching = list(map(page.matches, keys_in(found)))
-        found, records = list(compress(found, are_matching)), list(compress(records, are_matching))
+        found = list(compress(found, are_matching))
+        records = list(compress(records, are_matching))
     rows = rows_in(found)
     if page is not None:
         page.add(map(_row_key_in, rows), records)
@@ -483,7 +496,8 @@ def occupied_ranges(
     keys.seek(first.to_bytes(2, "big"))
     while void and keys.valid():
         stored = keys.key()
-        slot, prefix = stored[:2], stored[2 : 2 + BUCKET_BYTES]
+        slot = stored[:2]
+        prefix = stored[2 : 2 + BUCKET_BYTES]
         at = bisect_right(highs, prefix)  # the first range that ends behind the key
         if slots and not slots[number := int.from_bytes(slot)]:
             if (following := slots.find(1, number)) < 0:

@@ -71,7 +71,8 @@ class ChangeFeed:
         with self._lock:
             if self._error is not None:
                 raise self._error
-            keys, self._keys = self._keys, set()
+            keys = self._keys
+            self._keys = set()
         return keys
 
     def synchronize(self) -> Untracked:
@@ -89,7 +90,8 @@ class ChangeFeed:
         return sorted(primary.server.address for primary in self._router.refresh().primaries)
 
     def _commands_run(self, server: RedisServer) -> set[str]:
-        earlier, calls = self._calls[server], _calls_at(server)
+        earlier = self._calls[server]
+        calls = _calls_at(server)
         self._calls[server] = calls
         if any(calls.get(name, 0) < count for name, count in earlier.items()):
             raise ChangesLost(f"the statistics of Redis at {server.name} were reset")

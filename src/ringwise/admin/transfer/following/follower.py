@@ -86,7 +86,9 @@ class Follower:
             target.close()
 
     def status(self) -> Status:
-        complete_s, counts, now_s = self._complete_s, self._keys.counts, time.monotonic()
+        complete_s = self._complete_s
+        counts = self._keys.counts
+        now_s = time.monotonic()
         is_quiet = complete_s is not None and complete_s >= max(self._changed_s + QUIET_S, now_s - STALE_S)
         return Status(
             behind_s=None if complete_s is None else now_s - complete_s,
@@ -126,7 +128,8 @@ class Follower:
         """Catches up, and gives the importer its findings. A key that changes even after that counts as different."""
         self.catch_up()
         time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
-        self._is_last_round, changed_s = True, self._changed_s
+        self._is_last_round = True
+        changed_s = self._changed_s
         self.catch_up()
         while self._heard_s < changed_s and not self._source_problem:
             time.sleep(PAUSE_S)

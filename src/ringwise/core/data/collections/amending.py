@@ -50,7 +50,8 @@ def amend(
     earlier: Source, vector: Mapping[bytes, int], source: Source, actor: bytes, stamp: int
 ) -> Generator[Amendment, object, None]:
     """Yields what makes a copy of `source` from that of `earlier`, which has this vector. Raises PageUnreadable."""
-    tree, summaries = source.rows, source.summary_keys()
+    tree = source.rows
+    summaries = source.summary_keys()
     seen = sorted({**vector, actor: tree.size}.items())
     changed = chain(filterfalse(summaries.__contains__, differing_keys(earlier.rows, tree)), summaries)
     rows: dict[bytes, Row] = {}

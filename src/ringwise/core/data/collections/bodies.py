@@ -45,7 +45,8 @@ def rows_of(state: IndexedCollection, role: str) -> Rows:
 def differing_rows(one: IndexedCollection, other: IndexedCollection) -> Iterator[tuple[Row, Row]]:
     """The versions that each state has of the members that differ. It reads no page that both share."""
     for role in other.by_type | one.by_type:
-        mine, theirs = rows_of(one, role), rows_of(other, role)
+        mine = rows_of(one, role)
+        theirs = rows_of(other, role)
         for key in differing_keys(mine, theirs):
             name = key[mine.hash_bytes :]
             yield mine.get(name, ()), theirs.get(name, ())

@@ -122,7 +122,8 @@ class Part(Struct, array_like=True, frozen=True):
         """Returns new leaves with its entries."""
         if not self.shapes:
             return divided(leaf_of(self.keys, self.values))
-        leaves, start = [], 0
+        leaves = []
+        start = 0
         for size, memory_bytes, hashed in self.shapes:
             end = start + size
             leaves.append(Leaf(self.keys[start:end], self.values[start:end], memory_bytes, hash=hashed))
@@ -135,7 +136,10 @@ Building: TypeAlias = Generator[Part | Tree, Any, None]  # for a tree, it expect
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
     """Yields the parts of a body, every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
-    role, totals, unordered, derived = content.role, Totals(), _Sorter(), _Sorter()
+    role = content.role
+    totals = Totals()
+    unordered = _Sorter()
+    derived = _Sorter()
     flags, same_derived = (content.source.flags, content.source.derived) if content.source else (0, None)
     derivation = DERIVATIONS.get(role) if same_derived is None else None
     name_in = itemgetter(slice(rows_class(role).hash_bytes, None))
@@ -175,12 +179,14 @@ def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> 
 
 def in_portions(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Yields lists of the items, each of which fills about one part."""
-    portion, size = [], 0
+    portion = []
+    size = 0
     for item in items:
         portion.append(item)
         if (size := size + bytes_of(item)) >= PART_BYTES:
             yield portion
-            portion, size = [], 0
+            portion = []
+            size = 0
     if portion:
         yield portion
 
@@ -240,7 +246,9 @@ class _Sorter:
         return merge(*map(_entries, [*self._runs, self._end_run()]))
 
     def _end_run(self) -> Tree:
-        last, self._last, self._size = self._last, [], 0
+        last = self._last
+        self._last = []
+        self._size = 0
         return Tree.of_sorted(*columns_of(last), Snapshot())
 
 
@@ -274,7 +282,8 @@ class Growing(NamedTuple):
     def body(self) -> IndexedCollection:
         """Returns the state that has seen nothing but the members of the copy."""
         rows, removed, derived = self.trees
-        empty, progress = indexed.without_content(self.role, 0, 0), Progress(dict(self.vector))
+        empty = indexed.without_content(self.role, 0, 0)
+        progress = Progress(dict(self.vector))
         return indexed.following(empty, rows, (), self.totals, progress, Revisions(), removed, derived or None)
 
 

@@ -64,7 +64,8 @@ _dot_of = attrgetter("actor", "counter")
 FEW = 8  # members that are faster to change one by one, and dots that a list holds as fast as a set
 UNREAD_CHANGES_MAX = 64  # then a small sorted set drops its score index, which most owners never read
 _ADDITIONS = {*CONTRIBUTIONS, FIELD_EXPIRY}  # they join the other versions of their member
-_FORM, _DELTA_FORM = slice(FORM_AT, FORM_AT + 1), bytes([DELTA])
+_FORM = slice(FORM_AT, FORM_AT + 1)
+_DELTA_FORM = bytes([DELTA])
 _Changed: TypeAlias = Sequence[tuple[bytes, Row, Row]]  # members, with their versions before and after
 # What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
 _News: TypeAlias = tuple[Progress, tuple[Dot, ...], list[Sibling], Set[Dot]]
@@ -91,7 +92,8 @@ def covering(versions: Collection[Sibling]) -> Covered:
 def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
     """A write of new versions, whose dots are in ascending order, in the place of some."""
     # hot path
-    names, covered = [], []
+    names = []
+    covered = []
     for each in replaced:
         covered.append((each.actor, each.counter))
         if each.content_type.startswith(ROW_TYPES):
@@ -149,7 +151,8 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
         return after
-    role, before = state.content_type, state.progress
+    role = state.content_type
+    before = state.progress
     if not role:
         return None  # it has no members, so the delta decides its type
     progress, changes, added, covered = _next_in_order(before, delta) or _in_any_order(state, delta)
@@ -161,7 +164,9 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     state = in_latest_snapshot(state)
     removed: list[Sibling] = []
     new_others: Sequence[Sibling] = ()
-    new_rows, others, may_derive = added, state.others, state.kind is SORTED or state.kind is STREAM
+    new_rows = added
+    others = state.others
+    may_derive = state.kind is SORTED or state.kind is STREAM
     for each in added:
         if each.content_type != role:
             may_derive = role in DERIVATIONS
@@ -194,7 +199,8 @@ def _bodies_after(
     state: IndexedCollection, names: Sequence[bytes], added: Sequence[Sibling], covered: Set[Dot]
 ) -> list[IndexedCollection]:
     """Those that still have members. A delta does not say of which type its names are, so each body looks for all."""
-    bodies, after = {body.content_type: body for body in bodies_of(state)}, []
+    bodies = {body.content_type: body for body in bodies_of(state)}
+    after = []
     for role in ROW_TYPES:
         new = [each for each in added if type_of(each) == role]
         if (body := bodies.get(role)) is None:
@@ -216,13 +222,19 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     """`with_delta` for what most commands write: the next few versions of their actors, each about one member, which cover only
     versions that the state has of these members. None for any other delta."""
     # hot path
-    covered, before, rows = delta.covered, state.progress, state.rows
+    covered = delta.covered
+    before = state.progress
+    rows = state.rows
     if before.cloud or before.missing or delta.overwritten or delta.repeated or len(covered) > FEW:
         return None
     if rows.snapshot.flushed or state.bodies or not (rows.size and delta.siblings):
         return None
-    own_role, kind, absent = state.content_type, state.kind, state.removed
-    vector, others, may_be_removed = {**before.vector}, state.others, absent.size
+    own_role = state.content_type
+    kind = state.kind
+    absent = state.removed
+    vector = {**before.vector}
+    others = state.others
+    may_be_removed = absent.size
     changes: tuple[Dot, ...] = ()
     removed: list[Sibling] = []
     changed: list[tuple[bytes, Row, Row]] = []
@@ -235,10 +247,12 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         vector[actor], role = counter, new.content_type
         changes += (dot,)
         if role == own_role:
-            value, row = new.value, (new,)
+            value = new.value
+            row = (new,)
             name = value if role == MEMBER else value[4 : 4 + _as_int(value[NAME_LENGTH])]  # as in `name_of`
         elif role in _ADDITIONS and role[:ROLE_CHARS] == own_role:
-            name, may_be_removed = name_of(new), True
+            name = name_of(new)
+            may_be_removed = True
             rows, mine = rows.with_row(name, (new,))  # a read would put pages into the cache that are replaced at once
             if len(row := _joined(mine, (new,), covered, removed)) > 1:
                 rows = rows.with_row(name, row)[0]
@@ -247,7 +261,10 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
             changed.append((name, mine, row))
             continue
         elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:
-            name, row, others, may_be_removed = delta.names[0], (), _joined(others, (new,), covered, removed), True
+            name = delta.names[0]
+            row = ()
+            others = _joined(others, (new,), covered, removed)
+            may_be_removed = True
         else:
             return None
         # It mostly covers all versions of its member, so one search does. `Rows.with_row` is written out.
@@ -257,13 +274,15 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         elif len(mine := decode_row(old)) == 1 and (mine[0].actor, mine[0].counter) in covered:
             removed += mine
         elif (joined := _joined(mine, row, covered, removed)) != row:
-            rows, may_derive = rows.with_row(name, row := joined)[0], own_role in DERIVATIONS
+            rows = rows.with_row(name, row := joined)[0]
+            may_derive = own_role in DERIVATIONS
         changed.append((name, mine, row))
     if len(removed) != len(covered) or not rows.size:
         return None
     totals = state.totals
     revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
-    revisions, totals = state.revisions.and_then(revision, totals.size), totals.after(delta.siblings, removed)
+    revisions = state.revisions.and_then(revision, totals.size)
+    totals = totals.after(delta.siblings, removed)
     index = state.derived
     if kind is STREAM:
         for name, _, _ in changed:
@@ -298,7 +317,9 @@ def _next_in_order(before: Progress, delta: Delta) -> _News | None:
 
 
 def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
-    before, dots, changes = state.progress, DotSet(state.progress), delta.changes()
+    before = state.progress
+    dots = DotSet(state.progress)
+    changes = delta.changes()
     dots.add(delta.dots())
     progress = Progress(dots.vector, frozenset(dots.cloud), _missing_changes(before, delta, changes))
     added = [each for each in delta.siblings if not before.has_seen(each.dot) or _collides(state, each)]
@@ -371,7 +392,8 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
 def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) -> Tree | None:
     """The derived tree of the next state. It completes the totals of that."""
     # hot path
-    index, derivation = state.derived, DERIVATIONS[state.content_type]
+    index = state.derived
+    derivation = DERIVATIONS[state.content_type]
     if state.kind is SORTED:
         if totals.size <= UNSORTED_BYTES_MAX and (index is None or state.unread_changes > UNREAD_CHANGES_MAX):
             return None

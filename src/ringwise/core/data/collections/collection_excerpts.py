@@ -32,7 +32,8 @@ SEARCHED_MAX = 32  # fields: about a page
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
     """If the state has none of these members, another one is added, so that the reader learns the type."""
-    versions, asked = state.versions_of(names), names
+    versions = state.versions_of(names)
+    asked = names
     if len(versions) == len(state.others) and state.rows:
         names = [*names, state.any_row()[0]]
     if _has_absent_fields(state) and (lasting := _lasting_field(state)) is not None and lasting not in names:
@@ -93,7 +94,8 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
 def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
     """Whether a record differs from an excerpt in contributions alone. These need no other changes: of each actor, the last one
     counts, which has the sum of all."""
-    theirs, indexed = records.unpack_excerpt(excerpt), as_indexed(record)
+    theirs = records.unpack_excerpt(excerpt)
+    indexed = as_indexed(record)
     if indexed is None:
         return False
     differing = set(indexed.versions_of(theirs.names)).symmetric_difference(theirs.state.siblings)
@@ -114,11 +116,13 @@ def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
 
 def delta_from_excerpt(record: bytes, excerpt: bytes) -> bytes:
     """What an excerpt has that a record lacks, as a delta; b"" if the record lacks nothing."""
-    theirs, indexed = records.unpack_excerpt(excerpt), as_indexed(record)
+    theirs = records.unpack_excerpt(excerpt)
+    indexed = as_indexed(record)
     siblings = theirs.state.siblings
     if indexed is None:
         return deltas.repetition(siblings)
-    dots, alive = DotSet(theirs.state), set(siblings)
+    dots = DotSet(theirs.state)
+    alive = set(siblings)
     versions = indexed.versions_of(theirs.names)
     lost = [each for each in versions if each not in alive and dots.has(each.actor, each.counter)]
     new = [each for each in siblings if not indexed.progress.has_seen(each.dot)]

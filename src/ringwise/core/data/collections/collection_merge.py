@@ -53,7 +53,8 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
         return merge_delta(a, b, generic)
     if is_excerpt(b):
         return merge_excerpt(a, b, generic)
-    mine, theirs = as_indexed(a), as_indexed(b)
+    mine = as_indexed(a)
+    theirs = as_indexed(b)
     if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
         if mine is not None and mine.progress.missing:  # of two equal states, each has the changes of the other
             missing = mine.progress.missing & (theirs.progress.missing if theirs is not None else frozenset())
@@ -102,7 +103,8 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
                 return _merge_by_sifting(other, _remains(ended, few, other.others), missing, generic)
     if not is_shared or small.encoded_size * SMALL_SHARE < large.encoded_size:
         return _merge_by_sifting(large, small.state(), missing, generic)
-    here, there = list(mine.others), list(theirs.others)
+    here = list(mine.others)
+    there = list(theirs.others)
     for my_row, their_row in differing_rows(mine, theirs):
         here += my_row
         there += their_row
@@ -126,7 +128,8 @@ def _merge_some(
     mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
 ) -> bytes:
     """The join, if it leaves all versions of a state as they are, but for some."""
-    before, joined = set(some), generic(mine.with_siblings(some), theirs)
+    before = set(some)
+    joined = generic(mine.with_siblings(some), theirs)
     head = StateHead(joined.vector, joined.cloud, sorted(missing), joined.world, joined.partial)
     added = [each for each in joined.siblings if each not in before]
     return with_versions(mine, added, before.difference(joined.siblings), head)
@@ -144,7 +147,8 @@ def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) ->
 
 def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSet, generic: Join) -> bytes:
     """The state after a write of new versions in the place of those that a client has seen (V1)."""
-    seen, dots = Seen.by(client), DotSet(state)
+    seen = Seen.by(client)
+    dots = DotSet(state)
     few, are_left = sift(state, seen)
     dots.update(client)
     dots.add([each.dot for each in new])

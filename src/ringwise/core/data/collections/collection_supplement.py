@@ -67,7 +67,8 @@ def merge_supplement(record: bytes, supplement: bytes) -> bytes:
     """The join of the reader's record and the state that a supplement stands for. Since the reader has asked, its record may have
     seen more, but not less."""
     theirs = _decoder.decode(memoryview(supplement)[COUNT_AT:])
-    head, alive = theirs.head, {actor: set(counters) for actor, counters in theirs.alive.items()}
+    head = theirs.head
+    alive = {actor: set(counters) for actor, counters in theirs.alive.items()}
     new = list(chain.from_iterable(map(_siblings.decode, theirs.pieces)))
     indexed = indexed_collection.as_indexed(record)
     state = records.unpack(record) if indexed is None else indexed.with_siblings([])
@@ -101,7 +102,8 @@ def with_versions(
         changed = with_delta(own, delta_of(added, lost), b"")
         if changed is not None:
             changed.progress, changed.revisions = Progress.of(head, head.missing), Revisions()
-            changed.world, changed.partial = head.world, head.partial
+            changed.world = head.world
+            changed.partial = head.partial
             return with_trees(changed, changed.trees)
     kept = [each for each in (state.siblings if isinstance(state, Record) else state.versions()) if each not in lost]
     return indexed_collection.encode(

@@ -83,9 +83,11 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
         return checksum + records.pack(AboutAll(head.vector, head.cloud, []))
     if names is None:
         return checksum
-    content_type, digest = "", _digest(())
+    content_type = ""
+    digest = _digest(())
     if isinstance(record, IndexedCollection):
-        content_type, digest = record.content_type, _digest(record.versions_of(names))
+        content_type = record.content_type
+        digest = _digest(record.versions_of(names))
     return (checksum or UNKNOWN) + records.pack(AboutNames(sorted(names), content_type, digest))
 
 
@@ -182,7 +184,8 @@ def stub(state: IndexedCollection) -> bytes:
     try:
         last, text = _for_people(state)
     except PageUnreadable:
-        last, text = max([*state.progress.vector.items(), *state.progress.cloud]), b"a damaged collection"
+        last = max([*state.progress.vector.items(), *state.progress.cloud])
+        text = b"a damaged collection"
     content = _Stub(*state.progress.lists(), last, state.totals.stamp, text, state.others if state.is_placed else ())
     return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
 
@@ -279,7 +282,8 @@ def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
     if sent_base != base or record.whole:
         return record
     same = copy_of(record)
-    same.whole, same.unconfirmed = sent, record.unconfirmed or record
+    same.whole = sent
+    same.unconfirmed = record.unconfirmed or record
     return same
 
 

@@ -19,10 +19,13 @@ def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
     """The count and the hash of the entries before a key; of all for None."""
     if key is None:
         return tree.size, hash_of(tree.root)
-    page, count, hashed = tree.root, 0, 0
+    page = tree.root
+    count = 0
+    hashed = 0
     while isinstance(page, Branch):
         at = bisect_right(page.keys, key)
-        count, hashed = count + sum(page.counts[:at]), reduce(xor, map(hash_of, page.children[:at]), hashed)
+        count = count + sum(page.counts[:at])
+        hashed = reduce(xor, map(hash_of, page.children[:at]), hashed)
         page = tree.page_of(page.children[at])
     at = bisect_left(page.keys, key)
     return count + at, hashed ^ hash_of_entries(page.keys[:at], page.values[:at])
@@ -30,7 +33,8 @@ def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
 
 def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
     """Those that only one tree has, or that have different values, in ascending order."""
-    mine, theirs = _Cursor(one), _Cursor(other)
+    mine = _Cursor(one)
+    theirs = _Cursor(other)
     while True:
         if not (mine.entries or theirs.entries) and mine.next_hash() == theirs.next_hash():
             if not mine.pages:

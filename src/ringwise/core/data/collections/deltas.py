@@ -24,12 +24,15 @@ REVISION_BYTES = 700  # of memory for a revision, beside its delta
 REVISIONS_SHARE = (
     3  # revisions take at most this part of the versions' size: the complete state costs little more to send
 )
-REVISIONS_BYTES_MIN, REVISIONS_BYTES_MAX = 4096, 3 * 1024 * 1024
+REVISIONS_BYTES_MIN = 4096
+REVISIONS_BYTES_MAX = 3 * 1024 * 1024
 # However small a collection is, it keeps so much of its latest revisions: their changes may still be on their way.
-RECENT_STAMPS, RECENT_BYTES = stamp_at(50), 48 * 1024
+RECENT_STAMPS = stamp_at(50)
+RECENT_BYTES = 48 * 1024
 
 _FORM = bytes((DELTA,))
-_BODY, _CONTENT = slice(FORM_AT, None), slice(COUNT_AT, None)
+_BODY = slice(FORM_AT, None)
+_CONTENT = slice(COUNT_AT, None)
 _decode = msgspec.msgpack.Decoder(Delta).decode
 
 # Release 0f4377a logged an array of four: names, the vector and the cloud of all dots in the delta, and siblings.
@@ -136,7 +139,8 @@ class Revisions(msgspec.Struct, gc=False):
     def and_then(self, revision: Revision, versions_size: int) -> Revisions:
         """These revisions and one more, of a collection of this size."""
         # hot path
-        revisions, size = self._all, self.size + len(revision.delta) + REVISION_BYTES
+        revisions = self._all
+        size = self.size + len(revision.delta) + REVISION_BYTES
         if size > self._size_max or len(revisions) != self._end:  # or another state has continued the list
             return _latest([*revisions[: self._end], revision], size, versions_size)
         revisions.append(revision)
@@ -146,7 +150,8 @@ class Revisions(msgspec.Struct, gc=False):
 
     def within(self, size_max: int) -> Revisions:
         """The latest ones that fit into so many bytes of memory."""
-        first, size = 0, self.size
+        first = 0
+        size = self.size
         while size > size_max:
             first, size = first + 1, size - len(self._all[first].delta) - REVISION_BYTES
         return Revisions(self._all[first : self._end], self._end - first, size, self._size_max) if first else self
@@ -198,10 +203,12 @@ class Revisions(msgspec.Struct, gc=False):
 def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
     """Drops so many of the first ones that there is room for several more."""
     size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
-    dropped, recent = 0, revisions[-1].totals.stamp - RECENT_STAMPS
+    dropped = 0
+    recent = revisions[-1].totals.stamp - RECENT_STAMPS
     for first in revisions:
         if 2 * size <= size_max or first is revisions[-1] or (size <= RECENT_BYTES and first.totals.stamp > recent):
             break
-        dropped, size = dropped + 1, size - len(first.delta) - REVISION_BYTES
+        dropped += 1
+        size = size - len(first.delta) - REVISION_BYTES
     del revisions[:dropped]
     return Revisions(revisions, len(revisions), size, max(size_max, 2 * min(size, RECENT_BYTES)))

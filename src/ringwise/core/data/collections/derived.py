@@ -39,7 +39,8 @@ class Derivation(NamedTuple):
         entries: dict[bytes, bytes | None] = {}
         entry_of = self.entry_of
         for name, before, after in changed:
-            old, new = entry_of(name, before) if before else None, entry_of(name, after) if after else None
+            old = entry_of(name, before) if before else None
+            new = entry_of(name, after) if after else None
             if old != new:
                 if old is not None:
                     entries[old[0]] = None

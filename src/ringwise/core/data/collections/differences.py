@@ -40,7 +40,8 @@ def bridge(before: bytes, after: bytes) -> None:
 def difference(state: IndexedCollection, record: bytes) -> Delta:
     """The delta whose join with the record is that of the state. It reads only the pages that the two do not share."""
     other = as_indexed(record) or records.unpack(record)
-    mine, theirs = state.progress, Progress.of(other)
+    mine = state.progress
+    theirs = Progress.of(other)
     new: list[Sibling] = []
     lost: set[Dot] = set()
     names: set[bytes] = set()
@@ -52,7 +53,8 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
                 names.update([name_of(each)] if is_row(each) else ())
     alive = records.dots_in(new)
     gone = set(_dots_beyond(mine, theirs)) - alive
-    covered, overwritten = sorted(lost | (gone & mine.missing)), sorted(gone - mine.missing)
+    covered = sorted(lost | (gone & mine.missing))
+    overwritten = sorted(gone - mine.missing)
     return Delta(sorted(names), covered, sorted(new, key=records.order), overwritten, sorted(alive & mine.missing))
 
 

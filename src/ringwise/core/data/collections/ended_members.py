@@ -131,7 +131,8 @@ def _listed(kind: Kind | None, versions: Sequence[Sibling], wall_ms: int) -> Mem
 
 
 def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
-    totals.oldest_stamp, totals.oldest_cut = max(totals.oldest_stamp, stamp), max(totals.oldest_cut, cut)
+    totals.oldest_stamp = max(totals.oldest_stamp, stamp)
+    totals.oldest_cut = max(totals.oldest_cut, cut)
 
 
 def note_purged(state: IndexedCollection, ended: Ended) -> None:
@@ -211,7 +212,8 @@ def _all_rows(body: IndexedCollection) -> Iterator[Row]:
 
 def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wall_ms: int) -> Iterator[Sibling]:
     """Yields the versions in these rows that a reader would see."""
-    ended, fields_ms = Ended.at(state, wall_ms), wall_ms if state.fields_ms is None else state.fields_ms
+    ended = Ended.at(state, wall_ms)
+    fields_ms = wall_ms if state.fields_ms is None else state.fields_ms
     for row in rows:
         left = [each for each in row if not ended.takes(each)]
         if kind is None or (len(left) == 1 and left[0].content_type == kind.entry):

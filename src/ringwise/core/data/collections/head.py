@@ -125,7 +125,8 @@ def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]
     # hot path
     inner = stored if stored[FORM_AT] == HEAD else records.state_of(stored)
     head = _decode(memoryview(inner)[ROWS_BODY_AT:])
-    role, trees = head.content_type, head.trees
+    role = head.content_type
+    trees = head.trees
     snapshot = Snapshot() if head.generation is None else snapshot_of(head.generation, [each[0] for each in trees])
     state = indexed.following(
         _without_content(role, head.world, head.partial),
@@ -143,10 +144,8 @@ def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]
 
 
 def _decode_body(head: Head, at: int, snapshot: Snapshot) -> IndexedCollection:
-    (role, totals), (rows, removed, derived) = (
-        head.bodies[at],
-        head.trees[at * indexed.TREES : (at + 1) * indexed.TREES],
-    )
+    (role, totals) = head.bodies[at]
+    (rows, removed, derived) = head.trees[at * indexed.TREES : (at + 1) * indexed.TREES]
     return indexed.following(
         _without_content(role, 0, 0),
         (ListRows if role in IN_ORDER else Rows)(*rows, snapshot),

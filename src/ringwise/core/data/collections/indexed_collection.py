@@ -342,7 +342,8 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     types: dict[str, list[Sibling]] = {}
     for each in state.siblings:
         types.setdefault(each.content_type[:ROLE_CHARS], []).append(each)
-    members, snapshot = {role: types.pop(role) for role in ROW_TYPES if role in types}, Snapshot()
+    members = {role: types.pop(role) for role in ROW_TYPES if role in types}
+    snapshot = Snapshot()
     others = sorted(chain.from_iterable(types.values()), key=records.order)
     if not (members or missing) or is_too_mixed(sum(map(len, members.values())), len(members), others):
         return None
@@ -355,7 +356,8 @@ def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> Inde
     for each in versions:
         name = name_of(each)
         rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
-    empty, totals = without_content(role, 0, 0), Totals().after(versions, ())
+    empty = without_content(role, 0, 0)
+    totals = Totals().after(versions, ())
     empty.rows = (ListRows if role in IN_ORDER else Rows).of(rows, snapshot)
     stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
     empty.removed = Tree.of_sorted(*columns_of((name, stamp) for name, stamp in stamps if stamp), snapshot)
@@ -421,7 +423,9 @@ def following(
 ) -> IndexedCollection:
     """The next state."""
     # hot path: each attribute of a subclass of bytes takes a slow look-up, so they are set at once.
-    vector, world, partial = [*progress.vector.items()], state.world, state.partial
+    vector = [*progress.vector.items()]
+    world = state.world
+    partial = state.partial
     vector.sort()
     head = pack((vector, sorted(progress.cloud) if progress.cloud else (), world, partial))  # as in `record.head_hash`
     memory_size = rows.memory_bytes + removed.memory_bytes + revisions.size + STATE_BYTES

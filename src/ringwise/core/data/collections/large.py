@@ -27,7 +27,8 @@ def is_only_large_collection(record: bytes) -> bool:
 
 def changed_members(earlier: bytes, later: bytes, content_type: str) -> Iterator[bytes]:
     """The names of those whose versions differ. It reads no page that both records share."""
-    before, after = _rows_of(earlier, content_type), _rows_of(later, content_type)
+    before = _rows_of(earlier, content_type)
+    after = _rows_of(later, content_type)
     return (key[after.hash_bytes :] for key in differing_keys(before, after))
 
 
@@ -41,7 +42,8 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
     """What a state with this context has to merge to include the record; None if its revisions do not reach back so far."""
     marks = [MARK_DOT] * has_mark(record)  # no context has it (V10)
-    state, seen = as_indexed(record), Progress.of(Context([*marks, *context.vector], context.cloud))
+    state = as_indexed(record)
+    seen = Progress.of(Context([*marks, *context.vector], context.cloud))
     if state is None or is_inline(state):
         return encoded(record)
     if seen.includes(state.progress):

@@ -56,7 +56,8 @@ def is_lasting(kind: Kind, row: Row) -> bool:
 def _lasting_names(state: _State, count: int) -> list[bytes]:
     if not count:
         return []
-    rows, kind = state.rows, state.kind or HASH
+    rows = state.rows
+    kind = state.kind or HASH
     remembered = rows.snapshot.found_names
     guesses = chain(remembered.get(_TOPIC, ()), islice(state.recent_names(), RECENT_MAX), _likely_names(kind, rows))
     found: dict[bytes, None] = {}

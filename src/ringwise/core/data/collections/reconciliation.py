@@ -65,7 +65,8 @@ class _Answer(Struct, array_like=True, frozen=True):
     rest: bytes | None = None  # the entries of the last one go on with this key
 
 
-_decode_question, _decode_answer = msgpack.Decoder(AboutRanges).decode, msgpack.Decoder(_Answer).decode
+_decode_question = msgpack.Decoder(AboutRanges).decode
+_decode_answer = msgpack.Decoder(_Answer).decode
 
 
 def ranges_in(question: bytes) -> AboutRanges | None:
@@ -90,10 +91,12 @@ def answer(record: bytes, question: AboutRanges) -> bytes:
 
 
 def _about_ranges(tree: Tree, asked: Sequence[KeyRange]) -> _Answer:
-    upto, room = cache(partial(before, tree)), ANSWER_BYTES
+    upto = cache(partial(before, tree))
+    room = ANSWER_BYTES
     ranges: list[bool | list[Run]] = []
     for low, high, size, hashed in asked:
-        (start, lower), (end, upper) = upto(low), upto(high)
+        (start, lower) = upto(low)
+        (end, upper) = upto(high)
         differs = (end - start, lower ^ upper) != (size, hashed)
         if not differs or size > (DROPPED_MAX if end - start <= FEW else FEW):
             ranges.append(differs)
@@ -152,16 +155,20 @@ class Reconciliation:
 
     def _begin(self, answered: _Answer) -> None:
         self.head = decode_head(answered.head, lambda *_: Snapshot())
-        like, self._like = self._like, (theirs := _collection_of(self.head))
+        like = self._like
+        self._like = (theirs := _collection_of(self.head))
         mine: dict[tuple[str, int], Tree] = {}
         if like is not None and share_a_type(like, theirs) and like.totals.stamp >= theirs.totals.oldest_stamp:
             mine = dict(zip(product(like.by_type, range(TREES)), self.trees, strict=False))
         empty = _empty(self.trees[0].snapshot if mine else Snapshot())
         self.trees = [mine.get(each, empty) for each in product(theirs.by_type, range(TREES))][: len(answered.totals)]
-        self._totals, self._tree, self._waiting = answered.totals, 0, []
+        self._totals = answered.totals
+        self._tree = 0
+        self._waiting = []
 
     def _change_tree(self, answered: _Answer) -> None:
-        tree, count = self.trees[self._tree], len(answered.ranges)
+        tree = self.trees[self._tree]
+        count = len(answered.ranges)
         further: list[KeyRange] = []
         for (low, high, size, _), found in zip(self._waiting[:count], answered.ranges, strict=True):
             if isinstance(found, list) and len(found) > 2 and not size and high is None:  # mostly whole leaves
@@ -175,7 +182,8 @@ class Reconciliation:
                 further += _parts(tree, low, high)
         if answered.rest is not None:
             further.append(KeyRange(answered.rest, self._waiting[count - 1].high, 0, 0))
-        self.trees[self._tree], self._waiting[:count] = tree, further
+        self.trees[self._tree] = tree
+        self._waiting[:count] = further
         if not self._waiting and (tree.size, hash_of(tree.root)) != self._totals[self._tree]:
             raise RecordDamaged("its ranges do not add up to the owner's state")
 

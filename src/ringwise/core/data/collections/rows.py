@@ -40,7 +40,8 @@ def position_of(entry: Sibling) -> Position:
 
 def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
     """For a worker: Python's threads switch only between two calls."""
-    left, runs = iter(items), []
+    left = iter(items)
+    runs = []
     while run := sorted(islice(left, SORTED_AT_ONCE)):
         runs.append(run)
     return iter(runs[0]) if len(runs) == 1 else merge(*runs)
@@ -90,7 +91,8 @@ class Rows(Tree, Mapping[bytes, Row]):
         return map(decode_row, chain.from_iterable(values for _, values in self.runs(0, self.size)))
 
     def items(self) -> Iterator[tuple[bytes, Row]]:  # type: ignore[override]
-        name_in, runs = itemgetter(slice(self.hash_bytes, None)), self.runs(0, self.size)
+        name_in = itemgetter(slice(self.hash_bytes, None))
+        runs = self.runs(0, self.size)
         return chain.from_iterable(
             zip(map(name_in, keys), map(decode_row, values), strict=True) for keys, values in runs
         )
@@ -109,7 +111,8 @@ class Rows(Tree, Mapping[bytes, Row]):
         """The same for several members. Those that had no versions are left out."""
         # hot path
         replaced: dict[bytes, bytes] = {}
-        values, name_at = [pack(row) if row else None for row in rows.values()], self.hash_bytes
+        values = [pack(row) if row else None for row in rows.values()]
+        name_at = self.hash_bytes
         after = self.with_entries(dict(zip(self._keys_of(rows), values, strict=True)), replaced)
         return after, {key[name_at:]: decode_row(value) for key, value in replaced.items()}
 

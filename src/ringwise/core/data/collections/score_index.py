@@ -14,7 +14,8 @@ from ringwise.core.data.collections.tree import Tree
 ScoredMember: TypeAlias = tuple[float, bytes]
 
 _double = Struct(">d")
-_SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+_SIGN = 1 << 63
+_ALL_BITS = (1 << 64) - 1
 
 
 def scored_entry(score: float, member: bytes) -> tuple[bytes, bytes]:

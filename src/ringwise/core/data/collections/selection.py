@@ -56,7 +56,8 @@ def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tup
 def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes]:
     """So many different members, or all. A negative count may return a member several times. It pauses if it
     meets many fields that have expired (B6)."""
-    size, rows = len(members), _rows_of(members)
+    size = len(members)
+    rows = _rows_of(members)
     index, first = (members.fields.unexpired() if isinstance(members, LazyMapping) else None) or (None, 0)
     if index is not None and index.size - first == size:  # all expire, so the index passes over those that have
         ranks = range(first, index.size)

@@ -38,8 +38,13 @@ class Totals(msgspec.Struct, gc=False):
 
     def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
         # hot path
-        checksum, size, stamp, oldest = self.hash, self.size, self.stamp, self.oldest_stamp
-        baseless, oldest_cut, newest_cut = self.baseless, self.oldest_cut, self.newest_cut
+        checksum = self.hash
+        size = self.size
+        stamp = self.stamp
+        oldest = self.oldest_stamp
+        baseless = self.baseless
+        oldest_cut = self.oldest_cut
+        newest_cut = self.newest_cut
         for each in added:
             checksum ^= xxh3_64_intdigest(code := pack(each))
             size += len(code)
@@ -48,7 +53,9 @@ class Totals(msgspec.Struct, gc=False):
             if each.stamp < oldest and is_row(each):
                 oldest = each.stamp
             if each.content_type in CONTRIBUTIONS and (cut := maps.cut_of(each)) is not None:
-                baseless, oldest_cut, newest_cut = baseless + 1, min(oldest_cut, cut), max(newest_cut, cut)
+                baseless += 1
+                oldest_cut = min(oldest_cut, cut)
+                newest_cut = max(newest_cut, cut)
         for each in removed:
             checksum ^= xxh3_64_intdigest(code := pack(each))
             size -= len(code)

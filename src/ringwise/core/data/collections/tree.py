@@ -111,12 +111,14 @@ class Tree:
             if rank < counts[0]:
                 at = 0
             elif rank >= size - counts[-1]:
-                at, rank = -1, rank - size + counts[-1]
+                at = -1
+                rank = rank - size + counts[-1]
             else:
                 ends = list(accumulate(counts))
                 at = bisect_right(ends, rank)
                 rank -= ends[at - 1]
-            page, size = page.children[at], counts[at]
+            page = page.children[at]
+            size = counts[at]
             if type(page) is bytes:
                 page = self.snapshot.load(page)
         return page, rank
@@ -140,7 +142,8 @@ class Tree:
         page = below or self.root
         if isinstance(page, Branch):
             starts = list(accumulate(page.counts, initial=0))
-            first, last = max(0, bisect_right(starts, start) - 1), bisect_left(starts, end)
+            first = max(0, bisect_right(starts, start) - 1)
+            last = bisect_left(starts, end)
             for child, offset in zip(self._pages_of(page.children[first:last]), starts[first:], strict=False):
                 yield from self.leaves(start - offset, end - offset, child)
         elif keys := page.keys[(part := slice(max(0, start), end))]:
@@ -180,22 +183,31 @@ class Tree:
             if type(page) is bytes:
                 page = self.snapshot.load_to_change(page)
                 memory_bytes += page.memory_bytes
-        keys, values, old = page.keys, page.values.copy(), None
+        keys = page.keys
+        values = page.values.copy()
+        old = None
         at = bisect_right(keys, key)
         if at and keys[at - 1] == key:
             old = values[at := at - 1]
             if value is None:
-                keys, added, growth = keys.copy(), -1, -len(key) - len(old) - ENTRY_BYTES
+                keys = keys.copy()
+                added = -1
+                growth = -len(key) - len(old) - ENTRY_BYTES
                 del keys[at], values[at]
             else:
-                values[at], added, growth = value, 0, len(value) - len(old)
+                values[at] = value
+                added = 0
+                growth = len(value) - len(old)
         elif value is None:
             return self, None
         else:
-            keys, added, growth = keys.copy(), 1, len(key) + len(value) + ENTRY_BYTES
+            keys = keys.copy()
+            added = 1
+            growth = len(key) + len(value) + ENTRY_BYTES
             keys.insert(at, key)
             values.insert(at, value)
-        known, page = page.hash, Leaf(keys, values, page.memory_bytes + growth)
+        known = page.hash
+        page = Leaf(keys, values, page.memory_bytes + growth)
         if known is not None:
             page.hash = known ^ _hash_of_change(key, old, value)
         if page.memory_bytes > (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX) or not keys:
@@ -204,7 +216,8 @@ class Tree:
             path = path[2]
         while path is not None:
             branch, at, path = path
-            children, counts = branch.children.copy(), branch.counts
+            children = branch.children.copy()
+            counts = branch.counts
             children[at] = page
             if added:
                 counts = counts.copy()
@@ -212,7 +225,8 @@ class Tree:
             page = Branch(branch.keys, children, counts, branch.height, branch.origin)
         after = _new(type(self))  # to call `__init__` takes twice as long
         after.root, after.size = page, self.size + added
-        after.memory_bytes, after.snapshot = memory_bytes + growth, self.snapshot
+        after.memory_bytes = memory_bytes + growth
+        after.snapshot = self.snapshot
         return after, old
 
     def with_entries(self, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes] | None = None) -> Self:
@@ -235,7 +249,8 @@ class Tree:
     def _page_after(self, page: Page, flushed: Flushed) -> Page:
         if isinstance(page, Leaf):
             return page
-        children, (_, token, freed) = page.children.copy(), flushed
+        children = page.children.copy()
+        (_, token, freed) = flushed
         for at, child in enumerate(children):
             if not isinstance(child, bytes):
                 children[at] = child.written[1] if child.written[0] is token else self._page_after(child, flushed)
@@ -250,7 +265,9 @@ class _Change:
     __slots__ = ("_entries", "_replaced", "_tree", "growth")
 
     def __init__(self, tree: Tree, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes]) -> None:
-        self._tree, self._entries, self._replaced = tree, entries, replaced
+        self._tree = tree
+        self._entries = entries
+        self._replaced = replaced
         self.growth = 0  # of memory, in bytes
 
     def below(self, page: Child, changed: list[bytes]) -> _Pages:
@@ -260,7 +277,10 @@ class _Change:
             self.growth += page.memory_bytes
         if isinstance(page, Leaf):
             return _split_leaf(self._leaf_after(page, changed))
-        keys, children, counts, end = page.keys, page.children.copy(), page.counts.copy(), len(changed)
+        keys = page.keys
+        children = page.children.copy()
+        counts = page.counts.copy()
+        end = len(changed)
         while end:  # from the right, so that the other children keep their places
             at = bisect_right(page.keys, changed[end - 1])
             start = bisect_left(changed, page.keys[at - 1], 0, end) if at and end > 1 else 0
@@ -286,12 +306,16 @@ class _Change:
             leaves = [Leaf(page.keys, page.values, page.memory_bytes, hash=page.hash), *leaves] if page.keys else leaves
             return _separators(leaves), leaves
         separators, pages = self.behind(page.children[-1], leaves)
-        children, counts = [*page.children[:-1], *pages], [*page.counts[:-1], *map(count_of, pages)]
+        children = [*page.children[:-1], *pages]
+        counts = [*page.counts[:-1], *map(count_of, pages)]
         after = Branch(page.keys + separators, children, counts, page.height, page.origin)
         return _split_branch(after, page is self._tree.root)
 
     def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
-        keys, values, growth, old = leaf.keys.copy(), leaf.values.copy(), 0, None
+        keys = leaf.keys.copy()
+        values = leaf.values.copy()
+        growth = 0
+        old = None
         for key in changed:
             at = bisect_left(keys, key)
             if at < len(keys) and keys[at] == key:
@@ -316,7 +340,9 @@ def _hash_of_change(key: bytes, old: bytes | None, new: bytes | None) -> int:
 
 def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:
     """The branch with the parts of a leaf in the place of a child."""
-    keys, children, counts = parent.keys.copy(), parent.children.copy(), parent.counts.copy()
+    keys = parent.keys.copy()
+    children = parent.children.copy()
+    counts = parent.counts.copy()
     keys[at:at], leaves = _split_leaf(leaf)
     children[at : at + 1], counts[at : at + 1] = leaves, map(len, map(_keys_of, leaves))
     return Branch(keys, children, counts, parent.height, parent.origin)
@@ -340,7 +366,8 @@ def divided(leaf: Leaf) -> list[Leaf]:
             return [lower, upper]
     share = leaf.memory_bytes / (leaf.memory_bytes // bytes_max + 1)
     ends = list(accumulate(map(add, map(add, map(len, keys), map(len, values)), repeat(ENTRY_BYTES)), initial=0))
-    leaves, start = [], 0
+    leaves = []
+    start = 0
     while start < len(keys):
         end = min(bisect_left(ends, ends[start] + share), bisect_right(ends, ends[start] + bytes_max) - 1)
         end = max(end, start + 1)
@@ -370,7 +397,9 @@ def _fits(branch: Branch, is_root: bool) -> bool:
 
 
 def _split_branch(branch: Branch, is_root: bool) -> _Pages:
-    keys, children, size = branch.keys, branch.children, len(branch.children)
+    keys = branch.keys
+    children = branch.children
+    size = len(branch.children)
     if _fits(branch, is_root):
         return [], [branch] if size else []
     parts = -(-size // _children_max(branch.height))

@@ -98,7 +98,8 @@ def is_logged_change(row: bytes) -> bool:
 
 def after_logged_change(record: bytes, row: bytes) -> bytes | None:
     """Returns the record after such a change, or None if the change was made from another record."""
-    change, state = decode_change(row), state_of(record)
+    change = decode_change(row)
+    state = state_of(record)
     if patches.is_patch(change.delta):
         state = patches.applied(state, change.delta) or state
     else:

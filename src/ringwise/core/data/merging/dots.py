@@ -181,10 +181,13 @@ class DotSource:
             actor, last = dot = self._last_dot(state.vector)
             if not last or len(state.siblings) != 1 or state.cloud:
                 return self.replace(old, [("", value)], None, stamp, 0, expiry_ms)
-            vector, stamp = state.vector.copy(), stamp_above(state.siblings[0].stamp, stamp)
+            vector = state.vector.copy()
+            stamp = stamp_above(state.siblings[0].stamp, stamp)
             vector[vector.index(dot)] = actor, last + 1
         else:
-            actor, last, state = self._new_actor(), 0, records.NOTHING
+            actor = self._new_actor()
+            last = 0
+            state = records.NOTHING
             vector = [(actor, 1)]
         version = actor, last + 1, stamp, expiry_ms, 0, "", False, value
         body = b"\x02" + records.pack((vector, (), (version,), state.world, state.partial))
@@ -196,7 +199,9 @@ class DotSource:
             return self.replace_one(
                 old, write.content_type, write.value, None, stamp, write.flags, write.expiry_ms, True
             )
-        new, flags, expiry_ms = [(write.content_type, write.value)], write.flags, write.expiry_ms
+        new = [(write.content_type, write.value)]
+        flags = write.flags
+        expiry_ms = write.expiry_ms
         if write.context is None and not write.derived:
             return self.replace(old, new, None, stamp, flags, expiry_ms, write.tombstone)
         return self.write_each(old, new, write.context, stamp, flags, expiry_ms, write.tombstone, write.derived)
@@ -227,7 +232,8 @@ class DotSource:
                 body = b"\x02" + records.pack((((actor, last + 1),), (), both, 0, 0))
                 return xxh3_64_digest(body) + body
         state = records.unpack(old) if old and old[FORM_AT] < ROWS else records.NOTHING
-        vector, siblings = state.vector, state.siblings
+        vector = state.vector
+        siblings = state.siblings
         actor, last = dot = self._last_dot(vector)
         if not last or state.cloud or not siblings:
             return self.replace(old, [(role, value)], replaced, stamp, flags, expiry_ms, tombstone)
@@ -267,7 +273,8 @@ class DotSource:
             return self.write_each(old, new, context, stamp, flags, expiry_ms, tombstone)
         while not last and (not actor or (old and actor in dict(state.vector))):
             actor = self._new_actor()
-        siblings, greatest = state.siblings, 0
+        siblings = state.siblings
+        greatest = 0
         for each in siblings:
             if each.stamp > greatest:
                 greatest = each.stamp
@@ -282,7 +289,8 @@ class DotSource:
             vector = sorted((dict(state.vector) | {actor: last}).items())
         if replaced is None or replaced == siblings:
             return indexed_collection.encode_sorted(Record(vector, [], added, state.world, state.partial))
-        kept, changed = [] if replaced else siblings.copy(), added.copy()
+        kept = [] if replaced else siblings.copy()
+        changed = added.copy()
         if replaced:
             gone = records.dots_in(replaced)
             for each in siblings:
@@ -357,7 +365,8 @@ class DotSource:
         state = as_indexed(old) or records.unpack(old)
         if old or context:
             stamp = stamp_above(max(context.stamp if context else 0, 0 if derived else versions.max_stamp(old)), stamp)
-        dots, client = DotSet(state), DotSet(context)
+        dots = DotSet(state)
+        client = DotSet(context)
         siblings = [
             Sibling(actor, counter, stamp, expiry_ms, flags, role, tombstone, value)
             for (actor, counter), (role, value) in zip(self._next_dots(dots, client, len(new)), new, strict=True)

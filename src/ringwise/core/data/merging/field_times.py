@@ -35,7 +35,8 @@ class Expiries(NamedTuple):
 def expiries_around(record: bytes, wall_ms: int) -> Expiries:
     """Raises PageUnreadable."""
     life = lifetime(record)
-    ends_ms, state = life.ends_ms, versions.expiring_hash(record) if life.fields_ms < NEVER else None
+    ends_ms = life.ends_ms
+    state = versions.expiring_hash(record) if life.fields_ms < NEVER else None
     if ends_ms <= wall_ms:
         is_empty = state is not None and state.has_only_expiring_fields and state.totals.last_expiry_ms == ends_ms
         return Expiries(ends_ms, Expired.LAST_FIELDS if is_empty else Expired.KEY)
@@ -59,7 +60,8 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
     state = versions.expiring_hash(before)
     if state is None or state.expiries is None:
         return False
-    first, fields = state.count_expired(then_ms), versions.fields_in(HASH, after, now_ms)
+    first = state.count_expired(then_ms)
+    fields = versions.fields_in(HASH, after, now_ms)
     names = islice(state.expiries.names_from(first), max(0, state.count_expired(now_ms) - first))
     return any(fields.of(name).exists for name in paced(names))
 

@@ -187,7 +187,8 @@ def _by_trial(record: bytes) -> Lifetime:
 
 def _at_expiries(record: bytes) -> Lifetime:
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
-    expiring, living = versions.expiring_hash(record), versions.living_versions(record)
+    expiring = versions.expiring_hash(record)
+    living = versions.living_versions(record)
     if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
         last = [versions.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
         expiries = sorted({*expiries, *last} - {0})

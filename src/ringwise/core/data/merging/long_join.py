@@ -129,7 +129,8 @@ def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iter
 
     `wall_ms` is 0 unless the state has the changes of all owners. Then only what a DEL has ended goes.
     """
-    ended, head = Ended.at(state, wall_ms), StateHead.of(state)
+    ended = Ended.at(state, wall_ms)
+    head = StateHead.of(state)
     head = structs.replace(head, vector=sorted([*head.vector, (actor, 1)]))
     if sides := sides_beyond_memory(state, ended):
         # An owner that learns first that an expiry has gone must not show its members again. So the mark deletes them.
@@ -160,7 +161,8 @@ def _parts_without(state: IndexedCollection, is_gone: Callable[[Sibling], bool],
     """The parts remove the members that are gone. If fewer members are left, they copy those into new trees instead."""
     head = StateHead.of(state)
     if sides.fewer_are_left:
-        left, unseen = filterfalse(is_gone, all_versions(state)), StateHead([], [], [], state.world, state.partial)
+        left = filterfalse(is_gone, all_versions(state))
+        unseen = StateHead([], [], [], state.world, state.partial)
         yield partial(_instead, b"")
         while some := list(islice(left, PART_MEMBERS)):
             yield partial(_changed, some, set(), unseen)
@@ -202,8 +204,10 @@ def _joined(
 ) -> bytes:
     """`both`: the versions of the mirror and of the record that this part joins."""
     joined = versions.merge_states(mirror.with_siblings(both[0]), local.with_siblings(both[1]))
-    before, head = set(both[0]), StateHead.of(mirror)
-    added, lost = [each for each in joined.siblings if each not in before], before.difference(joined.siblings)
+    before = set(both[0])
+    head = StateHead.of(mirror)
+    added = [each for each in joined.siblings if each not in before]
+    lost = before.difference(joined.siblings)
     if is_last:
         missing = sorted(mirror.progress.missing_in_join(local.progress))
         head = StateHead(joined.vector, joined.cloud, missing, joined.world, joined.partial)

@@ -47,13 +47,15 @@ def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: in
     """The versions that stand for the members of one type."""
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
-    at_ms, kind = 0 if has_expired else wall_ms, body.kind
+    at_ms = 0 if has_expired else wall_ms
+    kind = body.kind
     ends_ms = body.totals.last_expiry_ms if body.has_only_expiring_fields and record.fields_ms is None else 0
     at_ms = min(at_ms, ends_ms - 1) if ends_ms else at_ms
     count = versions.fields_in(kind, record, at_ms).count if kind else len(versions.members_in(record, at_ms).by_name)
     if not count:
         return []
-    shown, stamp = versions.visible_version(record, at_ms), record.totals.stamp
+    shown = versions.visible_version(record, at_ms)
+    stamp = record.totals.stamp
     if shown is not None and shown.content_type != body.content_type:
         stamp = shown.stamp - 1
     dot = body[CHECKSUM] * 2, min(count, COUNTER_MAX)

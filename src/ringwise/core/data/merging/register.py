@@ -54,7 +54,8 @@ class Register(NamedTuple):
 
     def encode(self) -> bytes:
         """Returns the record of the key."""
-        state, base = self.state, records.encoded(self.base)
+        state = self.state
+        base = records.encoded(self.base)
         checksum = xxh3_64_digest(self.accepted + state[CHECKSUM])
         ballots = self.promised + self.accepted + len(base).to_bytes(4, "big")
         digest = xxh3_64_digest(checksum + ballots + base[CHECKSUM] + state[CHECKSUM])
@@ -113,7 +114,8 @@ def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], b
 
     Neither record has the mark. `is_copy`: the local one is that of a new owner, and the other one that of an earlier owner.
     """
-    mine, theirs = decode(local), decode(other)
+    mine = decode(local)
+    theirs = decode(other)
     if mine.accepted == theirs.accepted == NO_BALLOT:
         merged = Register(max(mine.promised, theirs.promised), NO_BALLOT, merge_ordinary(mine.state, theirs.state))
     else:

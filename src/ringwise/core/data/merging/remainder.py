@@ -72,7 +72,8 @@ class DeadState(Struct, frozen=True):
             structs.replace(self.state, siblings=[each for each in siblings if not _is_content(each)])
         )
         if (newest := newest_of(values)) is not None:
-            context, expiry_ms = Context([], [each.dot for each in values], newest.stamp), expiry_of(newest, siblings)
+            context = Context([], [each.dot for each in values], newest.stamp)
+            expiry_ms = expiry_of(newest, siblings)
             record = dots.write_each(record, [("", b"")], context, 0, 0, expiry_ms, tombstone=True, derived=True)
         if self.loses_members or len(values) < len(content):
             context = Context([], [each.dot for each in content], self.last_stamp)

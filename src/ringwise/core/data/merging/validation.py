@@ -34,8 +34,10 @@ _STATES = {bytes([form]) for form in (PLAIN, GENERAL, ROWS, PAGED)}
 _STATES_AND_DELTA = {*_STATES, bytes([DELTA])}
 _WITH_ANY_VALUE = {counter.EXPIRY, or_set.MEMBER}
 _CUT_BYTES = 8
-_FORM_AND_COUNT, _OF_ONE_ACTOR = slice(FORM_AT, STAMP_AT), bytes([PLAIN, 1])
-_COUNTER, _NO_COUNTER = slice(COUNTER_AT, OTHERS_AT), bytes(OTHERS_AT - COUNTER_AT)
+_FORM_AND_COUNT = slice(FORM_AT, STAMP_AT)
+_OF_ONE_ACTOR = bytes([PLAIN, 1])
+_COUNTER = slice(COUNTER_AT, OTHERS_AT)
+_NO_COUNTER = bytes(OTHERS_AT - COUNTER_AT)
 
 
 def check_record(record: bytes) -> int:
@@ -89,7 +91,8 @@ def check_versions(siblings: Iterable[Sibling]) -> None:
 
 def _is_valid(version: Sibling) -> bool:
     """Raises NotANumber and struct.error."""
-    role, value = version.content_type, version.value
+    role = version.content_type
+    value = version.value
     if counter.is_value(version) or role in _WITH_ANY_VALUE:
         return True
     if role == or_set.MARK:

@@ -204,7 +204,8 @@ def supersedes(a: bytes, b: bytes) -> bool:
 
 
 def merge_states(a: Record, b: Record) -> Record:
-    dots_a, dots_b = DotSet(a), DotSet(b)
+    dots_a = DotSet(a)
+    dots_b = DotSet(b)
     alive = survivors(a, b, dots_b) | survivors(b, a, dots_a)
     # Only a session can write one dot twice, with different contents (V9). Both versions stay, so nothing is lost, and all
     # nodes agree.
@@ -308,7 +309,8 @@ def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | N
 
 def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
     """`_visible_of` for a large collection whose key has something else, too."""
-    own, rival = _visible_collection(indexed, wall_ms), _visible_of(list(indexed.others), wall_ms)
+    own = _visible_collection(indexed, wall_ms)
+    rival = _visible_of(list(indexed.others), wall_ms)
     for body in indexed.bodies[1:]:
         last = ended_members.newest_shown(indexed, body, wall_ms)
         if last is not None and (rival is None or age_key(last) > age_key(rival)):
@@ -368,7 +370,9 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
         return None
     siblings = records.unpack(record).siblings
     some = [each for each in siblings if each.content_type != content_type or each.value.startswith(starts)]
-    own, is_simple, may_have_ended = maps.ROLES[content_type], True, False
+    own = maps.ROLES[content_type]
+    is_simple = True
+    may_have_ended = False
     for each in some:
         if (role := each.content_type) != content_type:
             if role not in own or role == maps.FIELD_EXPIRY:
@@ -719,7 +723,8 @@ def _has_many_members(record: bytes) -> bool:
 
 def unseen_dots(context: Context, record: bytes) -> int:
     """How many writes the record has seen that the context has not."""
-    seen, client = seen_dots(record), DotSet(context)
+    seen = seen_dots(record)
+    client = DotSet(context)
     count = sum(not client.has(*dot) for dot in seen.cloud)
     for actor, counter in seen.vector.items():
         reached = client.vector.get(actor, 0)
@@ -750,7 +755,8 @@ def context_with_version(context: Context, version: Sibling, record: bytes) -> C
     """A context that has also seen this version, and the earlier writes of its actor that no longer live in `record`."""
     if _has_many_members(record):
         return context_with_versions(context, [version])
-    seen, dots = DotSet(context), DotSet(context)
+    seen = DotSet(context)
+    dots = DotSet(context)
     dots.update(DotSet(Context([version.dot])))
     others = dots_in(records.unpack(record).siblings) - {version.dot}
     dots.remove(dot for dot in others if not seen.has(*dot))
@@ -762,7 +768,8 @@ def with_session_version(record: bytes, version: Sibling, covered: collection_ch
     if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
         return collection_changes.after_write(indexed, [version], covered, merge_states)
     state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
-    dots, client = DotSet(state), DotSet(covered)
+    dots = DotSet(state)
+    client = DotSet(covered)
     siblings = [*unseen(state.siblings, client), version]
     dots.update(client)
     dots.add([version.dot])
@@ -777,7 +784,8 @@ def last_counter(record: bytes, actor: bytes) -> int:
 
 def context_with_versions(context: Context, versions: Iterable[Sibling]) -> Context:
     """A context that has also seen these versions, and nothing else."""
-    dots, siblings = DotSet(context), list(versions)
+    dots = DotSet(context)
+    siblings = list(versions)
     dots.add(sorted(dots_in(siblings)))
     return Context(*dots.lists(), max([context.stamp, *(each.stamp for each in siblings)]))
 

@@ -29,7 +29,8 @@ def skip_array(reader: Reader) -> str:
     if reader.number():
         reader.number()  # where ARINSERT goes on
     for _ in elements:
-        _index, tag = reader.number(), reader.number()
+        _index = reader.number()
+        tag = reader.number()
         require(tag <= 3, "an element of an array has an unknown encoding")
         if tag in (1, 2):  # an integer or a double
             reader.take(8)

@@ -33,14 +33,16 @@ def ziplist(data: bytes) -> Iterator[bytes]:
 
 
 def intset(data: bytes) -> Iterator[bytes]:
-    width, count = _unsigned(data[:4]), _unsigned(data[4:8])
+    width = _unsigned(data[:4])
+    count = _unsigned(data[4:8])
     require(width in (2, 4, 8) and len(data) == _INTSET_HEAD + width * count, "a set of integers has a wrong length")
     return (_integer(data, at, width)[0] for at in range(_INTSET_HEAD, len(data), width))
 
 
 def encode_listpack(entries: Sequence[bytes | int], pads: bool = False) -> bytes:
     body = b"".join([each + _back_length(len(each), pads) for each in map(_encode_entry, entries)]) + _END
-    size, count = _LISTPACK_HEAD + len(body), min(len(entries), _UNCOUNTED)
+    size = _LISTPACK_HEAD + len(body)
+    count = min(len(entries), _UNCOUNTED)
     return size.to_bytes(4, "little") + count.to_bytes(2, "little") + body
 
 
@@ -51,7 +53,9 @@ def may_need_padding(data: bytes) -> bool:
 
 def _entries(data: bytes, head: int, entry_at: Callable[[bytes, int], tuple[bytes, int]]) -> Iterator[bytes]:
     """`entry_at` also returns where the next entry begins."""
-    at, end, count = head, len(data) - 1, 0
+    at = head
+    end = len(data) - 1
+    count = 0
     require(at <= end and _unsigned(data[:4]) == len(data) and data[end:] == _END, "a packed list has a wrong length")
     while at < end:
         entry, at = entry_at(data, at)
@@ -64,12 +68,14 @@ def _entries(data: bytes, head: int, entry_at: Callable[[bytes, int], tuple[byte
 def _listpack_entry(data: bytes, at: int) -> tuple[bytes, int]:
     first = data[at]
     if first < 0x80:
-        entry, end = b"%d" % first, at + 1
+        entry = b"%d" % first
+        end = at + 1
     elif first < 0xC0:
         entry, end = _string(data, at + 1, first & 0x3F)
     elif first < 0xE0:  # 13 bits, in two's complement
         number = (first & 0x1F) << 8 | data[at + 1]
-        entry, end = b"%d" % (number - 0x2000 if number & 0x1000 else number), at + 2
+        entry = b"%d" % (number - 0x2000 if number & 0x1000 else number)
+        end = at + 2
     elif first < 0xF0:
         entry, end = _string(data, at + 2, (first & 0x0F) << 8 | data[at + 1])
     elif first == 0xF0:

@@ -116,7 +116,8 @@ class Reader:
         if first in _INTEGER_WIDTHS:
             return b"%d" % self.integer(_INTEGER_WIDTHS[first])
         if first == _COMPRESSED:
-            stored, size = self.number(), self.number()
+            stored = self.number()
+            size = self.number()
             require(0 < size <= stored * _LZF_RATIO_MAX, "a compressed string has an impossible length")
         else:
             stored = size = self._number_from(first)

@@ -46,7 +46,9 @@ class Table(Protocol):
 
 def read_stream(reader: Reader, revision: int, new_table: Callable[[], Table]) -> Iterator[bytes]:
     """Its rows. Those of a group follow the group. Raises RdbError."""
-    length, first, last = 0, LEAST_ID, LEAST_ID
+    length = 0
+    first = LEAST_ID
+    last = LEAST_ID
     for _ in reader.counted():
         for id_, fields in _read_node(reader):
             require(id_ > last, "the ids of a stream do not rise")
@@ -59,7 +61,8 @@ def read_stream(reader: Reader, revision: int, new_table: Callable[[], Table]) -
         head = head._replace(deleted=_read_id(reader), added=max(length, min(reader.number(), COUNT_MAX)))
     yield head.value()
     for _ in reader.counted():
-        name, delivered = reader.string(), _read_id(reader)
+        name = reader.string()
+        delivered = _read_id(reader)
         read = reader.number() if revision >= 2 else _entries_up_to(delivered, first, head)
         cursor = rows.Cursor(delivered, rows.NO_EPOCH, [], [])
         yield rows.Group(name, read if read <= COUNT_MAX else UNKNOWN, [cursor]).value()
@@ -73,7 +76,8 @@ def _read_id(reader: Reader) -> Id:
 
 
 def _read_node(reader: Reader) -> Iterator[tuple[Id, list[bytes]]]:
-    base, parts = reader.string(), reader.packed(listpack)
+    base = reader.string()
+    parts = reader.packed(listpack)
     require(len(base) == _ID_BYTES, "a node of a stream has no id")
     live = next(parts, b"")
     if reader.skipped_bytes:
@@ -123,7 +127,8 @@ def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table)
         unowned.update({pending.id: pending.value(group)})
     has_nameless = False
     for _ in reader.counted():
-        name, seen_ms = reader.string(), max(0, reader.integer())
+        name = reader.string()
+        seen_ms = max(0, reader.integer())
         has_nameless |= not name
         yield Consumer(name, seen_ms, max(UNKNOWN, reader.integer()) if revision >= 3 else seen_ms).value(group)
         left -= yield from _read_owned(reader, name, unowned)
@@ -180,7 +185,9 @@ class _StreamWriter:
         self._counts = Counter({_NODES: 0})  # by place
         self._groups: dict[bytes, rows.Group] = {}  # by place
         self._head = Head()
-        self._length, self._first, self._last = 0, LEAST_ID, LEAST_ID
+        self._length = 0
+        self._first = LEAST_ID
+        self._last = LEAST_ID
         self._twins: deque[bytes] = deque()
         self._node: list[tuple[Id, tuple[bytes, ...]]] = []
         self._node_bytes = 0
@@ -244,7 +251,8 @@ class _StreamWriter:
     def _end_node(self) -> None:
         if not self._node:
             return
-        base, shared = self._node[0][0], self._node[0][1][::2]
+        base = self._node[0][0]
+        shared = self._node[0][1][::2]
         parts: list[bytes | int] = [len(self._node), 0, len(shared), *shared, 0]
         for id_, fields in self._node:
             offsets = [own - first for own, first in zip(rows.parts_of(id_), rows.parts_of(base), strict=True)]
@@ -254,7 +262,8 @@ class _StreamWriter:
                 entry = [0, *offsets, len(fields) // 2, *fields]
             parts += [*entry, len(entry)]
         self._put(_NODES, base, encode_string(base) + encode_string(encode_listpack(parts, self._pads)))
-        self._node, self._node_bytes = [], 0
+        self._node = []
+        self._node_bytes = 0
 
     def _add_heads(self) -> None:
         """Of the stream and of its groups."""

@@ -77,11 +77,15 @@ def encode_value(
     for _, expiry_ms in members():
         count += 1
         first_ms = min(first_ms, expiry_ms) or first_ms or expiry_ms
-    head, (code, encode) = encode_number(count), _WRITERS[kind]
+    head = encode_number(count)
+    (code, encode) = _WRITERS[kind]
     if first_ms and version == VALKEY_9:
-        code, encode = VALKEY_EXPIRING_HASH, _encode_valkey_field
+        code = VALKEY_EXPIRING_HASH
+        encode = _encode_valkey_field
     elif first_ms and version >= REDIS_7_4:
-        code, encode, head = EXPIRING_HASH, partial(_encode_expiring_field, first_ms), encode_time(first_ms) + head
+        code = EXPIRING_HASH
+        encode = partial(_encode_expiring_field, first_ms)
+        head = encode_time(first_ms) + head
     return code, chain([head], map(encode, members()))
 
 
@@ -123,7 +127,8 @@ def _binary_scores(reader: Reader) -> _Members:
 
 def _text_scores(reader: Reader) -> _Members:
     for _ in reader.counted():
-        name, size = reader.string(), reader.byte()
+        name = reader.string()
+        size = reader.byte()
         yield (name, _SPECIAL_SCORES.get(size) or reader.take(size)), 0
 
 
@@ -153,7 +158,8 @@ def _packed_expiring_fields(reader: Reader) -> _Members:
 
 def _valkey_fields(reader: Reader) -> _Members:
     for _ in reader.counted():
-        words, expiry_ms = (reader.string(), reader.string()), reader.integer()
+        words = (reader.string(), reader.string())
+        expiry_ms = reader.integer()
         yield words, 0 if expiry_ms == -1 else _field_expiry(expiry_ms)
 
 

@@ -25,7 +25,9 @@ from ringwise.core.data.types.counter import EXPIRY, is_value
 PAGED_FROM_BYTES = 1024  # a shorter string costs little more to send than a patch
 REVISION_BYTES = 200  # of memory, beside the bytes of its edits
 # Revisions take this part of the string's size, but not less or more than these bytes. They may grow to twice as much.
-REVISIONS_SHARE, REVISIONS_BYTES_MIN, REVISIONS_BYTES_MAX = 4, 4 * 1024, 512 * 1024
+REVISIONS_SHARE = 4
+REVISIONS_BYTES_MIN = 4 * 1024
+REVISIONS_BYTES_MAX = 512 * 1024
 
 
 class Revision(NamedTuple):
@@ -55,7 +57,9 @@ def create(head: bytes, pages: Pages, last: Revision | None = None) -> LargeStri
     # hot path
     checksum = records.paged_checksum(head, pages.size, pages.hash)
     created = LargeString(b"%b%c%b%b" % (checksum, PAGED, len(head).to_bytes(4, "big"), head))
-    created.head, created.pages, created.last = head, pages, last
+    created.head = head
+    created.pages = pages
+    created.last = last
     created.encoded_size = len(created) + pages.size
     created.memory_size = created.encoded_size + (last.size if last is not None else 0)
     return created
@@ -80,11 +84,13 @@ def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], 
     """These revisions and some more, each a base with its edits. Old ones are forgotten, but never one of the new."""
     size_max = min(max(REVISIONS_BYTES_MIN, string_bytes // REVISIONS_SHARE), REVISIONS_BYTES_MAX)
     if last is not None and last.size > 2 * size_max:
-        kept, floor = [], last.size - size_max
+        kept = []
+        floor = last.size - size_max
         while last is not None and last.before is not None and last.before.size >= floor:
             kept.append((last.base, last.edits))
             last = last.before
-        last, changes = None, [*reversed(kept), *changes]
+        last = None
+        changes = [*reversed(kept), *changes]
     for base, edits in changes:
         size = REVISION_BYTES * max(1, len(edits)) + sum([len(part) for _, part in edits])
         last = Revision(base, edits, last, size if last is None else last.size + size)
@@ -118,7 +124,8 @@ def merge(
     if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
         return a
     if {a[FORM_AT], b[FORM_AT]} <= {PLAIN, GENERAL, PAGED}:
-        mine, theirs = _without_values(a), _without_values(b)
+        mine = _without_values(a)
+        theirs = _without_values(b)
         joined = join(mine, theirs)
         if joined == mine != theirs:
             return a

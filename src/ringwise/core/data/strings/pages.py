@@ -22,7 +22,9 @@ class Pages:
     __slots__ = ("all", "hash", "size")
 
     def __init__(self, pages: list[bytes], size: int, hashed: int) -> None:
-        self.all, self.size, self.hash = pages, size, hashed
+        self.all = pages
+        self.size = size
+        self.hash = hashed
 
     @classmethod
     def of(cls, value: bytes | memoryview) -> Pages:
@@ -44,7 +46,9 @@ class Pages:
     def edited(self, edits: Iterable[tuple[int, bytes | memoryview]]) -> Pages:
         """The string after these edits, in their order. It shares the other pages."""
         # hot path
-        old, pages, size = self.all, self.all.copy(), self.size
+        old = self.all
+        pages = self.all.copy()
+        size = self.size
         touched: set[int] = set()
         for offset, part in edits:
             done, length = min(0, size - offset), len(part)  # it is negative in a gap

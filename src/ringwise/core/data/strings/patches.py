@@ -42,12 +42,14 @@ def since(base: bytes, record: LargeString) -> bytes | None:
     """The patch from the state with the checksum `base` to this one; None if it does not remember that state."""
     # hot path
     revisions: list[tuple[bytes, list[Edit]]] = []
-    revision, reached = record.last, record[:CHECKSUM_BYTES]
+    revision = record.last
+    reached = record[:CHECKSUM_BYTES]
     while reached != base:
         if revision is None:
             return None
         revisions.append((revision.base, revision.edits))
-        reached, revision = revision.base, revision.before
+        reached = revision.base
+        revision = revision.before
     return b"%b%c%b" % (record[:CHECKSUM_BYTES], PATCH, records.pack((record.head, revisions[::-1])))
 
 
@@ -70,11 +72,13 @@ def expanded(record: bytes, answer: bytes) -> bytes:
 def applied(record: bytes, patch: bytes) -> LargeString | None:
     """The state after a patch; None if the record is none of its bases. Raises RecordDamaged."""
     # hot path
-    content, checksum = _decode(patch), record[:CHECKSUM_BYTES]
+    content = _decode(patch)
+    checksum = record[:CHECKSUM_BYTES]
     bases = [base for base, _ in content.revisions]
     if not record or checksum not in bases:
         return None
-    revisions, large = content.revisions[bases.index(checksum) :], as_large(record)
+    revisions = content.revisions[bases.index(checksum) :]
+    large = as_large(record)
     pages = Pages.of(value_to_patch(record) or b"") if large is None else large.pages
     pages = pages.edited([edit for _, edits in revisions for edit in edits])
     state = create(content.head, pages, revised(None if large is None else large.last, revisions, pages.size))

@@ -106,7 +106,8 @@ def intersection(operands: Sequence[Operand], aggregate: Aggregate) -> Combinati
 
 
 def difference(operands: Sequence[Operand], _aggregate: Aggregate) -> Combination:
-    first, others = operands[0], [each.members for each in operands[1:]]
+    first = operands[0]
+    others = [each.members for each in operands[1:]]
     candidates = ((name, None if any(name in each for each in others) else score) for name, score in first.by_hash())
     return Combination(candidates, first.size)
 

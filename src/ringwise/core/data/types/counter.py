@@ -184,7 +184,8 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
 
 def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
     """The stamp of the last DEL or expiry that the versions tell of."""
-    base, register = newest_of(siblings), register_of(siblings)
+    base = newest_of(siblings)
+    register = register_of(siblings)
     ends = [stamp_at(cut_in(each.value) or 0) for each in siblings if each.content_type == CONTRIBUTION]
     if register is not None and has_expired(register.expiry_ms, wall_ms):
         ends += [register.stamp, stamp_at(register.expiry_ms)]
@@ -223,15 +224,19 @@ class VisibleValue:
         cut = expiry_ms if wall_ms >= expiry_ms else 0
         if base is not None and not cut:
             self.base: Sibling | None = base
-            self.expiry_ms, self.tag = expiry_ms, base_tag(base)
+            self.expiry_ms = expiry_ms
+            self.tag = base_tag(base)
             if base.tombstone and found_nothing(base):
                 contributions = [each for each in contributions if each.stamp > base.stamp]
         else:
             tag = cut_tag(cut) if cut else NO_CUT
             for each in contributions:
                 if not each.value.startswith(tag) and (other := cut_in(each.value) or 0) > cut:
-                    cut, tag = other, cut_tag(other)
-            self.base, self.expiry_ms, self.tag = None, register_ms if register_ms > cut else 0, tag
+                    cut = other
+                    tag = cut_tag(other)
+            self.base = None
+            self.expiry_ms = register_ms if register_ms > cut else 0
+            self.tag = tag
         counted = []
         for each in contributions:
             if each.value.startswith(self.tag):
@@ -244,7 +249,8 @@ class VisibleValue:
     @property
     def version(self) -> Sibling | None:
         """The value as one version, with the dot of its newest part; None if the key is absent."""
-        base, newest = self.base, _newest(self.contributions) if self.contributions else None
+        base = self.base
+        newest = _newest(self.contributions) if self.contributions else None
         if newest is None:
             if base is None or base.tombstone:
                 return None
@@ -352,10 +358,12 @@ def with_contributions(version: Sibling, siblings: Sequence[Sibling]) -> tuple[S
     tag = base_tag(version)
     contributions = [each for each in siblings if each.content_type == CONTRIBUTION and each.value.startswith(tag)]
     registers = [each for each in siblings if each.content_type == EXPIRY and each.stamp > version.stamp]
-    value, tombstone = version.value, version.tombstone
+    value = version.value
+    tombstone = version.tombstone
     if contributions:
         amounts = [amount_in(each.value) for each in last_of_each_actor(contributions)]
-        value, tombstone = text_of(total_of(None if tombstone else value, amounts)), False
+        value = text_of(total_of(None if tombstone else value, amounts))
+        tombstone = False
     expiry_ms = expiry_of(version, siblings)
     changed = structs.replace(version, value=value, tombstone=tombstone, expiry_ms=expiry_ms)
     return changed, [*contributions, *registers]

@@ -111,7 +111,8 @@ def union(values: Sequence[bytes]) -> bytes:
 def _greatest(some: bytes, others: bytes) -> bytes:
     """The greater of each pair of registers. All are compared at once, as the bytes of two long numbers: after the subtraction,
     the top bit of a byte is 1 if the register of `some` is not less."""
-    a, b = int.from_bytes(some, "big"), int.from_bytes(others, "big")
+    a = int.from_bytes(some, "big")
+    b = int.from_bytes(others, "big")
     not_less = ((a | _TOP_BITS) - b) & _TOP_BITS
     of_a = not_less - (not_less >> 7)  # 0x7f in these bytes
     return (a & of_a | b & ~of_a).to_bytes(REGISTERS, "big")
@@ -137,7 +138,9 @@ def _sigma(x: float) -> float:
     """The share of registers that are 0 in the estimate (Ertl 2017)."""
     if x == 1.0:
         return inf
-    y, z, before = 1.0, x, -1.0
+    y = 1.0
+    z = x
+    before = -1.0
     while z != before:
         x *= x
         before = z
@@ -150,7 +153,9 @@ def _tau(x: float) -> float:
     """The share of registers with the longest run in the estimate (Ertl 2017)."""
     if x in (0.0, 1.0):
         return 0.0
-    y, z, before = 1.0, 1 - x, -1.0
+    y = 1.0
+    z = 1 - x
+    before = -1.0
     while z != before:
         x = sqrt(x)
         before = z

@@ -37,7 +37,9 @@ _ENTRY_BYTES = len(entry_of(b"", b""))  # beside its position and its element
 _HEAD = entry_of(
     bytes(_PATH_BYTES + _TAG_BYTES), b""
 )  # of a pushed entry: the length of its position, this, and one byte
-_LENGTH, _BEFORE_ELEMENT, _ELEMENT_AT = _HEAD[: _ENTRY_BYTES - 1], _HEAD[-1:], len(_HEAD)
+_LENGTH = _HEAD[: _ENTRY_BYTES - 1]
+_BEFORE_ELEMENT = _HEAD[-1:]
+_ELEMENT_AT = len(_HEAD)
 _PATH = slice(len(_LENGTH), len(_LENGTH) + _PATH_BYTES)  # of the value of an entry
 _STEPS = 256  # an insertion takes one of so many parts of the room
 _NONE: Mapping[Position, Row] = {}
@@ -59,8 +61,11 @@ class Elements:
     ) -> None:
         """`has_concurrent`: a position may have several versions. Without `fields`, the `others` versions of the key are empty
         marks, and expiries that have not passed."""
-        self._rows, self.size, self._has_concurrent = rows, rows.size, has_concurrent
-        self._others, self._fields = others, fields
+        self._rows = rows
+        self.size = rows.size
+        self._has_concurrent = has_concurrent
+        self._others = others
+        self._fields = fields
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> Self | None:
@@ -68,7 +73,8 @@ class Elements:
         # hot path
         others: Sequence[Sibling]
         if (indexed := as_indexed(record)) is None:
-            siblings, role = sorted(records.unpack(record).siblings, key=value_of), cls.kind.entry
+            siblings = sorted(records.unpack(record).siblings, key=value_of)
+            role = cls.kind.entry
             entries = [each for each in siblings if each.content_type == role and not each.flags]
             if cls.name_in and len(set(map(cls.name_in, map(value_of, entries)))) < len(entries):
                 return cls._by_fields(record, wall_ms)
@@ -151,7 +157,9 @@ class Elements:
         A removal leaves a mark, because the greatest stamp must not fall. A later list under this key begins without an expiry.
         """
         # hot path
-        fields, replaced, is_emptied = self._fields, list(removed), len(removed) == self.size
+        fields = self._fields
+        replaced = list(removed)
+        is_emptied = len(removed) == self.size
         if self._has_concurrent:
             replaced = [version for each in removed for version in self.versions_of(each)]
         if fields is not None:
@@ -188,7 +196,8 @@ def pushed(
 ) -> list[tuple[str, bytes]]:
     """New entries that lead away from the one at an end of a list; None if it is empty."""
     # hot path
-    sign, tag = -1 if left else 1, tag + _BEFORE_ELEMENT
+    sign = -1 if left else 1
+    tag = tag + _BEFORE_ELEMENT
     if end is not None:
         stamp = max(stamp, sign * (int.from_bytes(end.value[_PATH], "big") - _MIDDLE) + 1)
     first = _MIDDLE + sign * stamp
@@ -200,7 +209,9 @@ def pushed(
 
 def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
     """A position between two neighbours. It is close to the newer one, so a run of insertions finds room for long."""
-    size, low, high = _PATH_BYTES, position_of(lower), position_of(upper)
+    size = _PATH_BYTES
+    low = position_of(lower)
+    high = position_of(upper)
     while (room := _path(high, size) - _path(low, size)) < 2:
         size += 1
     step = max(1, room // _STEPS)

@@ -76,7 +76,8 @@ _SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorte
 _LISTED_BYTES_MAX = 32 * 1024 * 1024  # of the fields whose names a read keeps in memory
 _FAR_FROM_OVERFLOW = 1e300
 _ADDED_TO, _PLAIN = b"\1", b"\0"
-_double, _length = Struct(">d"), Struct(">I")
+_double = Struct(">d")
+_length = Struct(">I")
 
 V = TypeVar("V")
 Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, as eight bytes
@@ -145,7 +146,8 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
         elif each.content_type != SORTED.contribution or each.actor == actor:
             break
         elif tag is None:
-            tag, actor = each.value[:-_SCORE_BYTES], each.actor
+            tag = each.value[:-_SCORE_BYTES]
+            actor = each.actor
         elif each.value.startswith(tag):
             actor = each.actor
         else:
@@ -187,10 +189,13 @@ class Field:
     def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int, wall_ms: int = 0) -> None:
         """`cut`: that of the key."""
         # hot path
-        self._kind, self.versions = kind, versions
+        self._kind = kind
+        self.versions = versions
         self.expiry_ms = 0  # of its present value; 0: never
         self.ended: Sequence[Sibling] = ()  # what an expiry has left without effect. The next write covers it
-        base, added, contributions = None, [], []
+        base = None
+        added = []
+        contributions = []
         expiry = None
         for each in versions:
             role = each.content_type
@@ -213,7 +218,9 @@ class Field:
             for each in added:
                 if each.value.startswith(tag, at) or (base is None and each.flags > cut):
                     contributions.append(each)  # noqa: PERF401 - a comprehension is a call
-        self.base, self.tag, self._contributions = base, tag, contributions
+        self.base = base
+        self.tag = tag
+        self._contributions = contributions
         self.counted = counters.last_of_each_actor(contributions) if len(contributions) > 1 else contributions
         if expiry is not None:
             self._apply(expiry, added, cut, wall_ms)
@@ -335,11 +342,14 @@ class Fields(Members):
     __slots__ = ("_rows", "_wall_ms", "kind")
 
     def __init__(self, kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> None:
-        self.kind, self._wall_ms = kind, wall_ms
+        self.kind = kind
+        self._wall_ms = wall_ms
         self._rows: FieldRows | None = None
         by_name: dict[bytes, list[Sibling]] = {}
         self.by_name = by_name
-        self.marks, self.registers, self.obsolete = [], [], []
+        self.marks = []
+        self.registers = []
+        self.obsolete = []
         expired_below = expired_stamp(siblings, wall_ms)
         for each in siblings:
             role = each.content_type
@@ -389,7 +399,8 @@ class Fields(Members):
         if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
             return None
         assert rows.kind is not None
-        fields.kind, fields._rows = rows.kind, rows
+        fields.kind = rows.kind
+        fields._rows = rows
         fields._wall_ms = wall_ms if rows.fields_ms is None else rows.fields_ms
         if fields.registers and not fields.exists():
             fields.obsolete = fields.registers
@@ -545,12 +556,14 @@ class LazyMapping(Mapping[bytes, V]):
         return isinstance(name, bytes) and self.get(name) is not None
 
     def items(self) -> ItemsView[bytes, V]:
-        read, rows = self._read, self.fields.candidates()
+        read = self._read
+        rows = self.fields.candidates()
         return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
 
     def pairs(self) -> Iterator[tuple[bytes, V]]:
         """As `items`, one by one."""
-        read, rows = self._read, self.fields.candidates()
+        read = self._read
+        rows = self.fields.candidates()
         return ((name, value) for name, row in rows if (value := read(name, row)) is not None)
 
     def __len__(self) -> int:

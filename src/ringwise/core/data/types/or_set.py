@@ -111,7 +111,8 @@ class Members:
         the key has another type, too."""
         # hot path
         members = _new(cls)
-        members.by_name, members.obsolete = rows.rows, []
+        members.by_name = rows.rows
+        members.obsolete = []
         members.marks, members.registers = marks, registers = [], []
         cut = ended = 0
         for each in rows.others:
@@ -124,7 +125,8 @@ class Members:
                 registers.append(each)
                 if 0 < each.expiry_ms <= wall_ms:
                     members.obsolete.append(each)
-                    cut, ended = max(cut, stamp := expired_stamp(rows.others, wall_ms)), max(ended, stamp)
+                    cut = max(cut, stamp := expired_stamp(rows.others, wall_ms))
+                    ended = max(ended, stamp)
             else:
                 return None
         members.cut = 0 if cls is Members else cut

@@ -58,7 +58,8 @@ class Stream(Elements):
 
     __slots__ = ("_record",)
     _record: bytes
-    kind, name_in = STREAM, itemgetter(NAME)
+    kind = STREAM
+    name_in = itemgetter(NAME)
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> Self | None:
@@ -111,7 +112,8 @@ class Stream(Elements):
 
     def counted(self, low: bytes, high: Id, most: int, backwards: bool = False) -> tuple[int, Iterator[Sibling]]:
         """As `page` of `between_ids`, but it tells how many entries there are, and reads them one by one."""
-        start, end = self.rank(ENTRIES + low), self.rank(ENTRIES + high + BEYOND)
+        start = self.rank(ENTRIES + low)
+        end = self.rank(ENTRIES + high + BEYOND)
         if 0 < most < end - start and backwards:
             start = self.rank(ENTRIES + self.entry(end - most).value[ENTRY_ID])
         elif 0 < most < end - start:
@@ -156,7 +158,8 @@ class Stream(Elements):
             runs = index.runs(index.count_before(start + low), index.count_before(start + high + BEYOND))
             ids = ([key[len(start) :] for key in keys] for keys, _ in runs)
             return paced(chain.from_iterable(self._pending_with(section, each) for each in ids), LOOKUPS_AT_ONCE)
-        found, at = paced(self.rows(section + low, section + high)), rows.CONSUMER_AT
+        found = paced(self.rows(section + low, section + high))
+        at = rows.CONSUMER_AT
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def _pending_with(self, section: bytes, ids: list[Id]) -> Iterator[Sibling]:
@@ -175,14 +178,14 @@ class Stream(Elements):
 
     def _counts_in(self, index: Tree, group: bytes) -> Iterator[tuple[bytes, int]]:
         """It goes by the entries, since a partition can leave some whose consumer was deleted."""
-        start, section = rows.start_by_consumer(group), rows.section_of(rows.PENDING, group)
-        at, end = index.count_before(start), index.count_before(start + BEYOND)
+        start = rows.start_by_consumer(group)
+        section = rows.section_of(rows.PENDING, group)
+        at = index.count_before(start)
+        end = index.count_before(start + BEYOND)
         while at < end:
             key = next(index.keys_from(at))
-            first, following = (
-                self.row(section + key[-len(LEAST_ID) :]),
-                index.count_before(key[: -len(LEAST_ID)] + BEYOND),
-            )
+            first = self.row(section + key[-len(LEAST_ID) :])
+            following = index.count_before(key[: -len(LEAST_ID)] + BEYOND)
             assert first is not None
             yield first.value[rows.CONSUMER_AT :], following - at
             at = following
@@ -197,7 +200,8 @@ class Stream(Elements):
 
     def epoch(self) -> bytes:
         """Of a cursor. A head may have come before the one that it replaces, whose entries can still follow (V3)."""
-        epoch, indexed = self.head().epoch, as_indexed(self._record)
+        epoch = self.head().epoch
+        indexed = as_indexed(self._record)
         missing = indexed.progress.missing if indexed is not None else ()
         return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
 
@@ -220,7 +224,8 @@ class Stream(Elements):
 
 
 def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
-    vector, cloud = seen.vector, seen.cloud
+    vector = seen.vector
+    cloud = seen.cloud
     return (
         each
         for each in entries

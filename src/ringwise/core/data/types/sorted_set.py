@@ -155,7 +155,8 @@ class Range(msgspec.Struct, frozen=True):
 
     def _ranks(self, size: int) -> tuple[int, int]:
         first, last = _integer(self.start), _integer(self.stop)
-        first, end = max(0, first + size if first < 0 else first), min(size, 1 + (last + size if last < 0 else last))
+        first = max(0, first + size if first < 0 else first)
+        end = min(size, 1 + (last + size if last < 0 else last))
         return (max(0, size - end), size - first) if self.reverse else (first, end)
 
     def _scores(self, all_: Ranked) -> tuple[int, int]:
@@ -165,7 +166,9 @@ class Range(msgspec.Struct, frozen=True):
 
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
         """For different scores, Redis promises nothing. Here the result is these members, in the order of their scores."""
-        lower, upper, found = _bytes_limit(self.start), _bytes_limit(self.stop), 0
+        lower = _bytes_limit(self.start)
+        upper = _bytes_limit(self.stop)
+        found = 0
         for score, member in members_between(all_, 0, len(all_), self.reverse):
             if self.offset < 0 or 0 <= self.count <= found - self.offset:
                 return
@@ -192,7 +195,8 @@ def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list
 
 def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
     """(first position, position behind the last) among members with the same score."""
-    ends, score = {b"-": 0, b"+": len(all_)}, all_[0][0] if all_ else 0.0
+    ends = {b"-": 0, b"+": len(all_)}
+    score = all_[0][0] if all_ else 0.0
     sign, limit = lower
     first = ends[sign] if sign in ends else rank_of(all_, (score, limit if sign == b"[" else limit + b"\0"))
     sign, limit = upper
@@ -219,7 +223,8 @@ def _score_limit(text: bytes) -> tuple[float, bool]:
 
 def _bytes_limit(text: bytes) -> tuple[bytes, bytes]:
     """(the sign `-`, `+`, `[` or `(`, the bytes behind it)."""
-    sign, limit = text[:1], text[1:]
+    sign = text[:1]
+    limit = text[1:]
     if sign not in (b"-", b"+", b"[", b"(") or (sign in (b"-", b"+") and limit):
         raise BadRange(NOT_LEX)
     return sign, limit

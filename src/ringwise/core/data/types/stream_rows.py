@@ -31,7 +31,8 @@ Id: TypeAlias = Annotated[bytes, Meta(min_length=16, max_length=16)]  # millisec
 
 PART_MAX = 2**64 - 1  # of an id
 COUNT_MAX = 2**63 - 1
-LEAST_ID, GREATEST_ID = bytes(16), b"\xff" * 16
+LEAST_ID = bytes(16)
+GREATEST_ID = b"\xff" * 16
 UNKNOWN = -1  # how many entries a group has read, or when a consumer was active
 NO_EPOCH = bytes(8)
 
@@ -41,13 +42,19 @@ CONSUMERS, GROUPS, PENDING, ENTRIES, HEAD = (b"%b%c" % (NAME_LENGTH, section) fo
 PENDING_SECTION = PENDING[-1]  # the first byte of such a name
 BEYOND = b"\xff" * 26  # behind a beginning: sorts after all values that have it
 NAME = slice(0, 29)  # of a value, with its length
-ENTRY_ID, GROUP_HASH, PENDING_ID, PAYLOAD = slice(5, 21), slice(5, 13), slice(13, 29), slice(30, None)
+ENTRY_ID = slice(5, 21)
+GROUP_HASH = slice(5, 13)
+PENDING_ID = slice(13, 29)
+PAYLOAD = slice(30, None)
 CONSUMER_AT = PAYLOAD.start + 16  # in the value of a pending entry
 DELIVERED = slice(PAYLOAD.start, PAYLOAD.start + 8)  # there, too: its time, which sorts as the number does
 HEAD_NAME = HEAD + bytes(24)
 
-_id, _head, _pending = Struct(">QQ"), Struct(">16sq16s8s"), Struct(">qq")
-make_id, parts_of = _id.pack, _id.unpack
+_id = Struct(">QQ")
+_head = Struct(">16sq16s8s")
+_pending = Struct(">qq")
+make_id = _id.pack
+parts_of = _id.unpack
 pack_fields = msgpack.Encoder().encode
 unpack_fields = msgpack.Decoder(tuple[bytes, ...]).decode
 
@@ -122,7 +129,8 @@ class Pending(NamedTuple):
         return b"".join((section_of(PENDING, group), self.id, b"\0", numbers, self.consumer))
 
 
-_groups, _consumers = msgpack.Decoder(Group), msgpack.Decoder(Consumer)
+_groups = msgpack.Decoder(Group)
+_consumers = msgpack.Decoder(Consumer)
 
 
 def entry_in(value: bytes) -> tuple[bytes, tuple[bytes, ...]]:

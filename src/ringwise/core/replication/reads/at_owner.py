@@ -99,7 +99,9 @@ class ReadsAtOwner(NodeProtocol):
 
     def take_over(self, batch: ReadBatch, position: int) -> bool:
         """Takes the readers that need not wait for the collection out of a batch. Returns whether none is left."""
-        level, bucket, row_key = batch.level, batch.bucket, batch.row_keys[position]
+        level = batch.level
+        bucket = batch.bucket
+        row_key = batch.row_keys[position]
         if level is None or bucket is None:
             return False
         if not self._peers.up(batch.sets[position].serving):
@@ -136,7 +138,8 @@ class ReadsAtOwner(NodeProtocol):
     def ask_or_fail(self, asked: _Asked, error: Failure | None) -> None:
         """No answer is awaited. `error`: that of the last owner."""
         if error is None or error.code == UnknownOutcome.code or error.code in OWNER_TROUBLE:
-            error, has_time = None, True
+            error = None
+            has_time = True
         else:
             has_time = self._now.now_ms < asked.began_ms + self._timeout_ms
         if not (has_time and self._ask_next(asked)):
@@ -144,7 +147,8 @@ class ReadsAtOwner(NodeProtocol):
             asked.sink.failed(asked.index, error or ReadNotAnswered(needed=1, acknowledged=0))
 
     def _ask_next(self, asked: _Asked) -> bool:
-        tried, asked.asked_ms = asked.tried, self._now.now_ms
+        tried = asked.tried
+        asked.asked_ms = self._now.now_ms
         if owners := self._forwarding.owners_up(asked.operation, asked.slot, tried):
             asked.tried += (owners[0],)
             asked.unanswered += 1
@@ -153,7 +157,8 @@ class ReadsAtOwner(NodeProtocol):
 
     def _check(self, asked: _Asked) -> float:
         """Asks the next owner if the last one is silent. One that only has much to do is heard, or tells of its slot (B6)."""
-        now_ms, patience_ms = self._now.now_ms, HEDGES * self._hedge_ms(asked.tried)
+        now_ms = self._now.now_ms
+        patience_ms = HEDGES * self._hedge_ms(asked.tried)
         heard_ms = max(asked.asked_ms, self._peers.heard_ms.get(asked.tried[-1], 0.0))
         if now_ms < heard_ms + patience_ms:
             return heard_ms + patience_ms

@@ -73,7 +73,8 @@ class Explanations(NodeProtocol):
         self._shared.jobs.start(lambda job: done(self._explain(job, key, bucket)), holds_records=never)
 
     def _explain(self, job: Job, key: bytes, bucket: Bucket) -> Explanation:
-        topology, slot = self._topology, bucket.slot_of(key)
+        topology = self._topology
+        slot = bucket.slot_of(key)
         owners = topology.owners[slot]
         others = self._fallbacks.order(topology.sets[topology.owner_set[slot]])[:OTHERS_MAX]
         nodes = [*owners, *others]

@@ -48,7 +48,9 @@ class PendingReads:
     """`get` is that of the read coordinator."""
 
     def __init__(self, shared: SharedState, steps: ByConsensus, get: Callable[..., None]) -> None:
-        self._shared, self._steps, self._get = shared, steps, get
+        self._shared = shared
+        self._steps = steps
+        self._get = get
         self.passed = 0  # So many reads have gone on without the outcome of a transaction.
         self._cut_off: tuple[object, bool] = (
             None,
@@ -57,12 +59,15 @@ class PendingReads:
 
     def delays(self, batch: ReadBatch, key: bytes, sink: Sink, index: int, about: About | None) -> bool:
         """Returns whether it has taken the reader over. In a grouped bucket, the reads of clients are steps anyway."""
-        level, bucket, replicas = batch.level, batch.bucket, batch.replicas
+        level = batch.level
+        bucket = batch.bucket
+        replicas = batch.replicas
         if level is None or bucket is None or bucket.grouped or type(sink) is _HasWaited or sink is NULL_SINK:
             return False
         if not waits_for_transactions(level, replicas):
             return False
-        now, timeout_ms = self._shared.now, self._shared.config.request_timeout_ms
+        now = self._shared.now
+        timeout_ms = self._shared.config.request_timeout_ms
         deadline_ms = sink.deadline_ms if type(sink) is _TriesAgain else now.now_ms + PATIENCE_TIMEOUTS * timeout_ms
 
         def read(reader: Sink) -> None:
@@ -90,7 +95,9 @@ class PendingReads:
         """An owner has told that the key is pending."""
         if position in batch.raw or not batch.tally.is_open(position):
             return
-        first, key, names = batch.sinks[position], key_of(batch.row_keys[position]), batch.names(position)
+        first = batch.sinks[position]
+        key = key_of(batch.row_keys[position])
+        names = batch.names(position)
         readers = first.sinks if type(first) is FanOut else [(first, batch.indexes[position])]
         about = None if names is None else lambda: names
         readers[:] = [each for each in readers if not self.delays(batch, key, *each, about)]
@@ -102,7 +109,8 @@ class PendingReads:
 
     def _is_cut_off(self, bucket: Bucket) -> bool:
         """Returns whether some slot of the bucket lacks a majority. A reader is not told which slot has the decision."""
-        topology, slots = self._shared.topology, bucket.slots
+        topology = self._shared.topology
+        slots = bucket.slots
         down = {member for member in topology.members if not self._shared.peers.is_up(member)}
         if (case := (topology.epoch, slots, down)) != self._cut_off[0]:
             sets = (topology.sets[number] for number in set(topology.owner_set[slots.start : slots.stop]))

@@ -64,7 +64,8 @@ class ReadQuorum(NodeProtocol):
         pending: PendingReads,
     ) -> None:
         super().__init__(shared)
-        self._at_owner, self._pending = at_owner, pending
+        self._at_owner = at_owner
+        self._pending = pending
         self._fallbacks = fallbacks
         self._catch_up = catch_up
         self.repair = ReadRepair(shared, linearizable, catch_up, read_again)
@@ -139,7 +140,8 @@ class ReadQuorum(NodeProtocol):
     def _by_distance(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
         """Returns the positions for each owner. Reads go to the nearest owners, and among these join other requests."""
         # hot path
-        distances, missing = self._topology.distances, batch.need - batch.owned
+        distances = self._topology.distances
+        missing = batch.need - batch.owned
         chosen: dict[NodeId, list[int]] = {}
         by_set: dict[int, list[list[int]]] = {}
         for position, identity in enumerate(map(id, batch.sets)):
@@ -155,7 +157,9 @@ class ReadQuorum(NodeProtocol):
     def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
         """The positions for each owner. Any owner will do, so each read joins the requests that there are already."""
         # hot path
-        me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
+        me = self._peers.me
+        missing = batch.need - batch.owned
+        shift = self._rotation
         chosen: dict[NodeId, list[int]] = {}
         if batch.raw or not missing:
             for position in batch.tally.positions:
@@ -163,7 +167,8 @@ class ReadQuorum(NodeProtocol):
                     chosen.setdefault(owner, []).append(position)
             return chosen
         for position, replicas in enumerate(batch.sets):
-            wanted, owners = missing, replicas.serving
+            wanted = missing
+            owners = replicas.serving
             for owner in owners if shift & 1 else reversed(owners):
                 if owner in chosen:
                     chosen[owner].append(position)
@@ -177,7 +182,8 @@ class ReadQuorum(NodeProtocol):
 
     def _digest(self, batch: ReadBatch, position: int) -> bytes:
         """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
-        record, names = batch.records[position], batch.names(position)
+        record = batch.records[position]
+        names = batch.names(position)
         is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
         try:
             return (
@@ -278,7 +284,8 @@ class ReadQuorum(NodeProtocol):
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
         """A node has answered, for all reads of a request or for some."""
         # hot path
-        batch, asked = request.batch, request.positions
+        batch = request.batch
+        asked = request.positions
         if message.pending:
             for at in message.pending:
                 self._pending.take_over(batch, asked[at])
@@ -306,7 +313,8 @@ class ReadQuorum(NodeProtocol):
     def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
         """An answer without records that stand for more."""
         # hot path
-        batch, peer = request.batch, link.peer
+        batch = request.batch
+        peer = link.peer
         if message.refused:
             reasons = {reason for _, reason in message.refused}
             sync_topology(self._peers, self._topology, link, reasons)
@@ -318,7 +326,8 @@ class ReadQuorum(NodeProtocol):
             if message.differing or request.is_fallback:
                 differing = dict(message.differing)
                 if request.is_fallback:
-                    answered, fresh = fresh, self._copies(batch, fresh, differing)
+                    answered = fresh
+                    fresh = self._copies(batch, fresh, differing)
                     self._note_no_copy(batch, peer, sorted({*answered}.difference(fresh)))
                 for position in differing.keys() & fresh:
                     batch.differing.setdefault(position, []).append(differing[position])
@@ -407,8 +416,10 @@ class ReadQuorum(NodeProtocol):
         self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
     ) -> None:
         """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
-        then, batch = partial(self._fetched, request, link, position, reply, tries - 1), request.batch
-        slot, row_key = batch.slots[position], batch.row_keys[position]
+        then = partial(self._fetched, request, link, position, reply, tries - 1)
+        batch = request.batch
+        slot = batch.slots[position]
+        row_key = batch.row_keys[position]
         if batch.owned and position not in batch.raw and collection_sync.lacks_only_drops(known, reply):
             then(known)
         elif batch.owned:  # if this takes many pages, an excerpt has to do
@@ -456,7 +467,10 @@ class ReadQuorum(NodeProtocol):
             return
         if not batch.tally.open:
             self.sent.pop(batch.id, None)
-        sinks, indexes, records, differing = batch.sinks, batch.indexes, batch.records, batch.differing
+        sinks = batch.sinks
+        indexes = batch.indexes
+        records = batch.records
+        differing = batch.differing
         for i in batch.by_fallback.intersection(reached) if batch.by_fallback else ():
             self._fallbacks.counted(batch.row_keys[i], reading=True)
             sinks[i].fallback_counted(indexes[i])
@@ -479,7 +493,8 @@ class ReadQuorum(NodeProtocol):
 
     def _check(self, batch: ReadBatch) -> float:
         """Asks one more owner if answers are slow, and fails the reads that are past their deadline."""
-        age_ms, hedge_ms = self._now.now_ms - batch.started_ms, self._config.hedge_ms
+        age_ms = self._now.now_ms - batch.started_ms
+        hedge_ms = self._config.hedge_ms
         if age_ms < hedge_ms:
             return batch.started_ms + hedge_ms
         long = self._long_fetches(batch)
@@ -504,7 +519,8 @@ class ReadQuorum(NodeProtocol):
 
         If all of them are behind, a further request is no quicker, and adds to their load (B3).
         """
-        now_ms, delays_ms = self._now.now_ms, []
+        now_ms = self._now.now_ms
+        delays_ms = []
         for owner in self._peers.up({owner for replicas in batch.sets for owner in replicas.serving}):
             reads = (each for each in self._peers.unanswered(owner) if type(each) is ReadRequest)
             delays_ms.append(now_ms - next((each.started_ms for each in reads), now_ms))
@@ -514,7 +530,8 @@ class ReadQuorum(NodeProtocol):
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
     """The unfinished reads in groups: their replicas, the nodes that were asked, the answers that they have or await, and their
     positions."""
-    tally, own = batch.tally, batch.state is AWAITS_LOG
+    tally = batch.tally
+    own = batch.state is AWAITS_LOG
     if not tally.open:
         return ()
     if tally.is_uniform and not (batch.asked or batch.is_mixed):  # so that no single read has to be looked at
@@ -529,7 +546,8 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
             awaited[position] += len({*batch.lacking_copy(position)} - tally.answered(position))
     groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
     for position, nodes in asked.items():
-        replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own
+        replicas = batch.sets[position]
+        answers = tally.acknowledged(position) + awaited[position] + own
         groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
     return groups.values()
 

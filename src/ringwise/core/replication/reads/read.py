@@ -93,7 +93,8 @@ class ReadCoordinator(NodeProtocol):
         """
         # hot path
         bucket = bucket or self._home
-        slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
+        slot = bucket.slot_of(key)
+        row_key = bucket.heads[len(key)] + key
         if self._locked.may_delay_sets and ordered:
             again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
             if self._locked.delays_read(row_key, again):
@@ -118,7 +119,8 @@ class ReadCoordinator(NodeProtocol):
                 in_order = self._forwarding.order.read(key, bucket, sink, again)
                 if in_order is None:
                     return
-                sink, ordered = in_order, False
+                sink = in_order
+                ordered = False
             if bucket.has_events and not (raw or level.repair):
                 batch = self._with_coordinator(batch, slot, level, bucket)
         record: bytes | None
@@ -166,7 +168,8 @@ class ReadCoordinator(NodeProtocol):
 
     def _open_batch(self, owner_set: int, level: Level, bucket: Bucket) -> ReadBatch:
         """Raises the reason why this node cannot coordinate such reads now."""
-        topology, me = self._topology, self._peers.me
+        topology = self._topology
+        me = self._peers.me
         topology.check_member(me)
         group = self.groups.present(owner_set)
         code = bucket.code | group | level.code
@@ -192,7 +195,8 @@ class ReadCoordinator(NodeProtocol):
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
         """A read has to ask a certain owner if the others may still lack a write of this node's clients."""
-        owner_set, owner = self._owner_set[slot], self._forwarding.recent_coordinator(slot, batch.need)
+        owner_set = self._owner_set[slot]
+        owner = self._forwarding.recent_coordinator(slot, batch.need)
         replicas = self._topology.in_scope(owner_set, level.read_scope)
         if owner not in replicas.serving or replicas.parts:
             return batch
@@ -209,7 +213,8 @@ class ReadCoordinator(NodeProtocol):
         """Closes the open batches, and asks other owners."""
         if not self.open:
             return
-        batches, self.open = self.open, {}
+        batches = self.open
+        self.open = {}
         self.open_keys.clear()
         for batch in batches.values():
             if batch.slots:
@@ -217,7 +222,8 @@ class ReadCoordinator(NodeProtocol):
 
     def fetch_lost(self) -> None:
         """Reads the records that this node has lost, from so many others that they have all acknowledged writes (S4)."""
-        lost, self._loader.to_fetch = self._loader.to_fetch, []
+        lost = self._loader.to_fetch
+        self._loader.to_fetch = []
         for record in lost:
             replicas = self._topology.sets[self._topology.owner_set[record.slot]]
             copies = len(replicas.owners)
@@ -228,15 +234,20 @@ class ReadCoordinator(NodeProtocol):
             # While a data centre is down, the others do, if they meet each majority in which this node may have counted.
             up = tuple(self._peers.up(replicas.serving))
             if len(up) < need and all(_meet_each_majority(up, each) for each in (replicas, local)):
-                replicas, need = structs.replace(replicas, serving=up), len(up)
+                replicas = structs.replace(replicas, serving=up)
+                need = len(up)
             batch = ReadBatch(replicas, need, owned=False)
-            batch.slots, batch.row_keys, batch.records = [record.slot], [record.row_key], [b""]
-            batch.sinks, batch.indexes = [record], [0]
+            batch.slots = [record.slot]
+            batch.row_keys = [record.row_key]
+            batch.records = [b""]
+            batch.sinks = [record]
+            batch.indexes = [0]
             self.quorum.send(batch)
 
     def apply_topology(self, change: TopologyChange) -> None:
         """T5: reads of flushed buckets begin again, and others if slots have other owners. A read has no effect, so it may."""
-        sent, opened = self.quorum.sent, self.open
+        sent = self.quorum.sent
+        opened = self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]
         for batch in begun:
             if batch.state is not OPEN:
@@ -251,7 +262,9 @@ class ReadCoordinator(NodeProtocol):
 
     def _read_again(self, batch: ReadBatch, position: int) -> None:
         assert batch.level is not None
-        key, sink, index = key_of(batch.row_keys[position]), batch.sinks[position], batch.indexes[position]
+        key = key_of(batch.row_keys[position])
+        sink = batch.sinks[position]
+        index = batch.indexes[position]
         self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=position in batch.raw)
 
     def _is_concerned(self, batch: ReadBatch, change: TopologyChange) -> bool:

@@ -71,7 +71,8 @@ class ReadRepair(NodeProtocol):
         self, shared: SharedState, linearizable: ByConsensus, catch_up: CatchUp, read_again: ReadAgain
     ) -> None:
         super().__init__(shared)
-        self._linearizable, self._catch_up = linearizable, catch_up
+        self._linearizable = linearizable
+        self._catch_up = catch_up
         self._read_again = read_again
         self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
         # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
@@ -114,7 +115,8 @@ class ReadRepair(NodeProtocol):
 
     def _answer_unconverted(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
         """V10: only a step may convert it, so nothing is repaired."""
-        sink, index = batch.sinks[position], batch.indexes[position]
+        sink = batch.sinks[position]
+        index = batch.indexes[position]
         answers = [*others, *[batch.records[position]] * (batch.tally.acknowledged(position) - len(others))]
         try:
             record = merge_unconverted(answers, len(batch.sets[position].owners))
@@ -127,7 +129,8 @@ class ReadRepair(NodeProtocol):
         self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
     ) -> None:
         """V4: an owner first joins into its own record those answers whose join may be long."""
-        slot, row_key = batch.slots[position], batch.row_keys[position]
+        slot = batch.slots[position]
+        row_key = batch.row_keys[position]
         long = [each for each in others if batch.owned and self._catch_up.is_long_join(row_key, own, each)]
         if not long:
             self._merge_in_worker(batch, position, partial(reduce, merge, others, own), others)
@@ -161,8 +164,10 @@ class ReadRepair(NodeProtocol):
 
     def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
         """`record`: the merged one. `agree`: this node has no copy, and the owners have sent equal ones."""
-        slot, row_key = batch.slots[position], batch.row_keys[position]
-        sink, index = batch.sinks[position], batch.indexes[position]
+        slot = batch.slots[position]
+        row_key = batch.row_keys[position]
+        sink = batch.sinks[position]
+        index = batch.indexes[position]
         if batch.level is None:
             record = conversion.without_failed_state(record, others, len(batch.replicas.owners))
         is_synced = batch.level is not None and batch.level.synced
@@ -205,7 +210,10 @@ class ReadRepair(NodeProtocol):
                 self.merged.append(MergedRecord(slot, row_key, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
-        level, bucket, sink, index = batch.level, batch.bucket, batch.sinks[position], batch.indexes[position]
+        level = batch.level
+        bucket = batch.bucket
+        sink = batch.sinks[position]
+        index = batch.indexes[position]
         copies = [*others, *[batch.records[position]] * (len(others) < batch.need)]
         is_ordinary = position not in batch.raw and not is_linearizable(record)
         if not (level and bucket and is_ordinary and not level.synced and self._has_old_news(record, copies)):
@@ -250,7 +258,8 @@ class ReadRepair(NodeProtocol):
             return not is_excerpt(record)
         if not batch.owned or record == batch.records[position]:
             return False
-        row_key, now_ms = batch.row_keys[position], self._now.now_ms
+        row_key = batch.row_keys[position]
+        now_ms = self._now.now_ms
         if now_ms < self._next_repair_ms.get(row_key, 0.0):
             return False
         if len(self._next_repair_ms) >= REPAIRED_MAX:
@@ -296,5 +305,6 @@ class _AnswerWhenStored(NullSink):
         self._answer()
 
     def failed(self, index: int, error: Failure) -> None:
-        needed, acknowledged = getattr(error, "needed", 0), getattr(error, "acknowledged", 0)
+        needed = getattr(error, "needed", 0)
+        acknowledged = getattr(error, "acknowledged", 0)
         self._sink.failed(self._index, ReadNotAnswered(needed=needed, acknowledged=acknowledged))

@@ -93,7 +93,9 @@ class RecentReads:
 
     def _copy(self, key: bytes, level: Level) -> _Copy:
         """The copy that holds now, or a new one without a record."""
-        copy, epoch, now_ms = self._copies.pop(key, None), self._topology.epoch, self._now.now_ms
+        copy = self._copies.pop(key, None)
+        epoch = self._topology.epoch
+        now_ms = self._now.now_ms
         if copy is None or now_ms >= copy.until_ms or (copy.level, copy.epoch) != (level, epoch):
             copy = _Copy(level, epoch, now_ms + self._bucket.rules.cache_ms)
         self._copies[key] = copy

@@ -128,7 +128,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
         This node had none, so it need not wait for its log to say so.
         """
-        replicas, without = self.sets[position], self.tally.answered(position)
+        replicas = self.sets[position]
+        without = self.tally.answered(position)
         if self.state is AWAITS_LOG:
             without.add(self.place)
         return 2 * replicas.votes(without, False) < len(replicas.owners)
@@ -203,7 +204,9 @@ class WriteBatches(NodeProtocol):
             like.apart = -self._peers.next_id()
             batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, True)
             self._turn.asked |= turn_end.BATCHES
-            batch.is_healthy, batch.is_synced, batch.stored_at = like.is_healthy, like.is_synced, stored_at
+            batch.is_healthy = like.is_healthy
+            batch.is_synced = like.is_synced
+            batch.stored_at = stored_at
         return batch
 
     def add(
@@ -211,7 +214,8 @@ class WriteBatches(NodeProtocol):
     ) -> bytes:
         """Puts a record into an open batch, and into the memtable in the place of `local_record`. Returns the record that this
         node has now. Raises PageUnreadable before it has changed anything."""
-        base, state = local_record[CHECKSUM], record
+        base = local_record[CHECKSUM]
+        state = record
         if type(record) is not bytes:
             batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
             if isinstance(record, IndexedCollection):
@@ -268,7 +272,9 @@ class WriteBatches(NodeProtocol):
         replicas = self._topology.in_scope(number, scope)
         local = is_stored or self._peers.me in replicas.serving
         if first is not None:
-            local, sloppy, synced = first.local, first.sloppy, first.is_synced
+            local = first.local
+            sloppy = first.sloppy
+            synced = first.is_synced
             if not first.below_majority:  # N may have grown since
                 need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
         code = (
@@ -301,7 +307,8 @@ class WriteBatches(NodeProtocol):
         return parts
 
     def _parts(self, batch: WriteBatch) -> list[WriteBatch]:
-        size_max, sizes = self._config.frame_bytes_max, map(len, batch.sent[1])
+        size_max = self._config.frame_bytes_max
+        sizes = map(len, batch.sent[1])
         parts: list[WriteBatch] = []
         total = size_max
         for position, (row, size) in enumerate(zip(batch.rows, sizes, strict=True)):
@@ -310,8 +317,10 @@ class WriteBatches(NodeProtocol):
                 total = size
                 flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
                 parts.append(WriteBatch(batch.replicas, batch.need, *flags))
-                parts[-1].is_healthy, parts[-1].is_again = batch.is_healthy, batch.is_again
-                parts[-1].stored_at, parts[-1].is_synced = batch.stored_at, batch.is_synced
+                parts[-1].is_healthy = batch.is_healthy
+                parts[-1].is_again = batch.is_again
+                parts[-1].stored_at = batch.stored_at
+                parts[-1].is_synced = batch.is_synced
             parts[-1].rows.append(row)
         for part in parts:
             part.close()

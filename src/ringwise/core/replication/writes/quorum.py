@@ -60,7 +60,8 @@ class WriteQuorum(NodeProtocol):
         self._me = self._peers.me
         self._batches = batches
         self._sent = batches.sent
-        self._linearizable, self._holder_of = linearizable, reservations.holder_of
+        self._linearizable = linearizable
+        self._holder_of = reservations.holder_of
         self._hints = hints
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches, linearizable)
@@ -70,7 +71,8 @@ class WriteQuorum(NodeProtocol):
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
         self._stale: dict[WriteRequest, WriteRequest] = {}
         self._objected: dict[int, WriteBatch] = {}  # by id: batches whose objections wait for a slow owner
-        watch, timeout_ms = self._timers.watch, self._config.request_timeout_ms
+        watch = self._timers.watch
+        timeout_ms = self._config.request_timeout_ms
         self._objection_deadlines = watch(self._objected, 0, self._check_objections)
         self._deadlines = watch(self._sent, timeout_ms, self._check, self._long_steps.announced)
         self._stale_deadlines = watch(self._stale, 0, self._check_stale)
@@ -119,7 +121,8 @@ class WriteQuorum(NodeProtocol):
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
         if self._topology.spans_datacenters and not (is_fallback or batch.in_pages or batch.is_synced):
             self._send_to_relays(batch, by_owner)
-        ask, is_shared = self._peers.ask, not (batch.is_mixed or batch.has_collections)
+        ask = self._peers.ask
+        is_shared = not (batch.is_mixed or batch.has_collections)
         frame: Frame = b""
         for owner, positions in by_owner.items():
             request = WriteRequest(batch, owner, positions, batch.id, batch.started_ms)
@@ -146,7 +149,8 @@ class WriteQuorum(NodeProtocol):
 
     def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
         """R10: sends each write once to each other data centre. Leaves in `by_owner` what does not go in this way."""
-        topology, everything = self._topology, batch.tally.positions
+        topology = self._topology
+        everything = batch.tally.positions
         distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
         groups: dict[tuple[NodeId, ...], list[int]] = {}
         for replicas, positions in batch.by_set(everything):
@@ -190,7 +194,8 @@ class WriteQuorum(NodeProtocol):
 
     def _chunk(self, request: WriteRequest) -> bytes:
         # hot path
-        batch, positions = request.batch, request.positions
+        batch = request.batch
+        positions = request.positions
         if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
             rows = picker(positions)(batch.rows)
             return encode_rows(
@@ -283,7 +288,10 @@ class WriteQuorum(NodeProtocol):
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
         elif reply.term and not (batch.blind or batch.is_repair):
-            sinks, owner, batch_id, term = batch.sinks, request.peer, batch.id, reply.term
+            sinks = batch.sinks
+            owner = request.peer
+            batch_id = batch.id
+            term = reply.term
             for i in fresh:
                 sinks[i].acknowledged(owner, batch_id, term)
         if not batch.tally.open or batch.are_others_spare:
@@ -311,7 +319,9 @@ class WriteQuorum(NodeProtocol):
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
         """Those at the `spared` positions go on waiting."""
-        objections, batch.objections, stamps = batch.objections, (), batch.greater_stamps
+        objections = batch.objections
+        batch.objections = ()
+        stamps = batch.greater_stamps
         objectors = Counter(position for _, _, positions in objections for position in positions)
         for request, reply, positions in objections:
             for at, stamp in reply.higher:
@@ -326,7 +336,8 @@ class WriteQuorum(NodeProtocol):
 
     def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
         """V5: notes a SET that an update may have read, although the result of that update is not stored here yet."""
-        row_key, replicas = batch.row_keys[position], batch.sets[position]
+        row_key = batch.row_keys[position]
+        replicas = batch.sets[position]
         if batch.need > 2 and objectors < len(replicas.writers) - 1:
             if at in reply.contested or self._holder_of(row_key):
                 batch.contested += ((position, batch.may_follow_greater_stamp(position)),)
@@ -344,7 +355,8 @@ class WriteQuorum(NodeProtocol):
         With W above two, a replaced SET waits until the answers show that no majority had the greater stamp first. For an owner
         that seems to be down, a SET waits only if that owner holds the key, or an update has replaced the SET elsewhere.
         """
-        found, objectors = set(), {self._me, *(request.peer for request, _, _ in batch.objections)}
+        found = set()
+        objectors = {self._me, *(request.peer for request, _, _ in batch.objections)}
         for request, reply, _ in batch.objections if batch.blind else ():
             for at, _ in reply.higher:
                 i = request.positions[at]
@@ -364,7 +376,8 @@ class WriteQuorum(NodeProtocol):
 
     def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
         """A node has refused some writes of a request, or all."""
-        batch, peer = request.batch, link.peer
+        batch = request.batch
+        peer = link.peer
         refused = [(request.positions[at], reason) for at, reason in message.refused]
         reasons = {reason for _, reason in refused}
         sync_topology(self._peers, self._topology, link, reasons)
@@ -409,7 +422,8 @@ class WriteQuorum(NodeProtocol):
             version = versions.newest(batch.records[position])
             if version is not None and batch.tally.close(position):
                 bucket = self._buckets.get(int.from_bytes(batch.row_keys[position][:BUCKET_NUMBER_BYTES], "big"))
-                sink, index = batch.sinks[position], batch.indexes[position]
+                sink = batch.sinks[position]
+                index = batch.indexes[position]
                 self._linearizable.write_again(key_of(batch.row_keys[position]), version, sink, index, bucket)
 
     def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
@@ -420,7 +434,9 @@ class WriteQuorum(NodeProtocol):
             return
         if not batch.tally.open:
             self._sent.pop(batch.id, None)
-        sinks, indexes, records = batch.sinks, batch.indexes, batch.records
+        sinks = batch.sinks
+        indexes = batch.indexes
+        records = batch.records
         for i in sorted(batch.by_fallback.intersection(reached)) if batch.by_fallback else ():
             self._fallbacks.counted(batch.row_keys[i], reading=False)
             sinks[i].fallback_counted(indexes[i])
@@ -435,7 +451,9 @@ class WriteQuorum(NodeProtocol):
 
     def _answers_later(self, batch: WriteBatch, position: int) -> bool:
         """R21: the SET counts as later than that transaction, so its client has to find all of it afterwards."""
-        row_key, sink, index = batch.row_keys[position], batch.sinks[position], batch.indexes[position]
+        row_key = batch.row_keys[position]
+        sink = batch.sinks[position]
+        index = batch.indexes[position]
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
             return False
         then = Then(
@@ -459,7 +477,8 @@ class WriteQuorum(NodeProtocol):
         self._count_objections(batch, waiting_sets)
         tally = batch.tally
         own = {batch.place} if batch.state is AWAITS_LOG else set()
-        unreached, pending = tally.unreached(), {} if batch.are_others_spare else batch.pending
+        unreached = tally.unreached()
+        pending = {} if batch.are_others_spare else batch.pending
         if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in pending):
             waiting = own.union([request.owner for request in pending])
             if tally.open and batch.replicas.outcome(tally.answered(0), waiting, tally.need) is not LOST:

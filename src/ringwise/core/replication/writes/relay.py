@@ -70,7 +70,8 @@ class RelaySender(NodeProtocol):
     def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
         """Sends the same writes to these owners, which are up and in one other data centre. False if they could not be sent."""
         # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
-        relay, count = requests[self._topology.rank % len(requests)], len(requests[0].positions)
+        relay = requests[self._topology.rank % len(requests)]
+        count = len(requests[0].positions)
         crossing = _Crossing(
             self, relay, {each.peer: each for each in requests}, self._peers.next_id(), self._now.now_ms
         )

@@ -42,7 +42,8 @@ class ShadowedWrites(NodeProtocol):
 
     def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: ByConsensus) -> None:
         super().__init__(shared)
-        self._batches, self._linearizable = batches, linearizable
+        self._batches = batches
+        self._linearizable = linearizable
         self._loading = 0  # SETs that wait for their record, or for updates
         # Ended writes that a greater stamp can hide, in two generations.
         self._ended: dict[WriteId, IssuedWrite] = {}
@@ -72,7 +73,8 @@ class ShadowedWrites(NodeProtocol):
 
     def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
         """Whether the SET, or a write that has replaced it, may have to be written again."""
-        row_key, version = batch.row_keys[position], versions.newest(batch.records[position])
+        row_key = batch.row_keys[position]
+        version = versions.newest(batch.records[position])
         local = self._store.find(batch.slots[position], row_key)
         if not (local and version and self._is_replaced(batch, position)):
             return True
@@ -80,7 +82,8 @@ class ShadowedWrites(NodeProtocol):
 
     def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
         """`may_be_earlier`: a majority may have had the greater stamp before the SET began."""
-        row_key, greater_stamp = batch.row_keys[position], batch.greater_stamps[position]
+        row_key = batch.row_keys[position]
+        greater_stamp = batch.greater_stamps[position]
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
             self._fail(batch, position, Flushed())
             return
@@ -108,8 +111,12 @@ class ShadowedWrites(NodeProtocol):
             self._fail(batch, position, fault.failure)
 
     def _write_above(self, batch: WriteBatch, position: int) -> None:
-        slot, row_key, record = batch.slots[position], batch.row_keys[position], batch.records[position]
-        sink, index, greater_stamp = batch.sinks[position], batch.indexes[position], batch.greater_stamps[position]
+        slot = batch.slots[position]
+        row_key = batch.row_keys[position]
+        record = batch.records[position]
+        sink = batch.sinks[position]
+        index = batch.indexes[position]
+        greater_stamp = batch.greater_stamps[position]
         if row_key[:BUCKET_BYTES] not in self._live:
             self._fail(batch, position, Flushed())
             return
@@ -150,7 +157,8 @@ class ShadowedWrites(NodeProtocol):
         if local_record:
             version, contributions = versions.with_contributions(version, local_record)
             context = versions.context_with_versions(context, contributions)
-        write, stamp = versions.repetition_of(version, context), self._clock.issue()
+        write = versions.repetition_of(version, context)
+        stamp = self._clock.issue()
         again = self._batches.open_internal(slot, row_key, batch.need, True, batch)
         self._batches.avoid_proposed(row_key)
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
@@ -194,7 +202,8 @@ class ShadowedWrites(NodeProtocol):
     def _forget_old(self) -> float:
         """Forgets the writes that ended more than four request timeouts ago."""
         if self._now.now_ms >= self._next_generation_ms:
-            self._ended_before, self._ended = self._ended, {}
+            self._ended_before = self._ended
+            self._ended = {}
             self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
         return self._next_generation_ms if self._ended or self._ended_before else inf
 

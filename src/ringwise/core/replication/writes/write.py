@@ -88,13 +88,15 @@ class WriteCoordinator(NodeProtocol):
         self._fallbacks = fallbacks
         self.batches = WriteBatches(shared)
         self.quorum = WriteQuorum(shared, self.batches, linearizable, reservations, hints, fallbacks)
-        self.open, self._proposed = self.batches.open, self.batches.proposed
+        self.open = self.batches.open
+        self._proposed = self.batches.proposed
         # These leave before a write of their key, or the owners would seem to differ.
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
         self._stage = self._journal.stage_value
-        self._reserved, self._note_sets = reservations.names, reservations.note_sets
+        self._reserved = reservations.names
+        self._note_sets = reservations.note_sets
         self._guarded = shared.guarded
         self._home = self._buckets.home
         self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
@@ -122,7 +124,8 @@ class WriteCoordinator(NodeProtocol):
         """
         # hot path
         bucket = bucket or self._home
-        slot, row_key = bucket.slot_of(key), bucket.heads[len(key)] + key
+        slot = bucket.slot_of(key)
+        row_key = bucket.heads[len(key)] + key
         if self._locked.may_delay_sets and not has_waited:
             again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
             if self._locked.delays_set(slot, row_key, again):
@@ -281,7 +284,8 @@ class WriteCoordinator(NodeProtocol):
         if row_key[:BUCKET_BYTES] not in self._live:
             sink.failed(index, Flushed())
             return
-        replicas, is_excerpt = self._topology.sets[self._owner_set[slot]], collection_excerpts.is_excerpt(record)
+        replicas = self._topology.sets[self._owner_set[slot]]
+        is_excerpt = collection_excerpts.is_excerpt(record)
         # T4: a partner's vote counts only with that of this node, and of two owners none can be spared.
         shares_vote = self._me == replicas.extra and replicas.partner is not None and need > 1 and not is_excerpt
         owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
@@ -387,7 +391,8 @@ class WriteCoordinator(NodeProtocol):
         if self._now.skew_ms:
             raise ClockSkewed(self._now.skew_ms)
         replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
-        copies, serving = len(replicas.owners), replicas.serving
+        copies = len(replicas.owners)
+        serving = replicas.serving
         level.check(copies + len(replicas.distant))
         bucket.check()
         need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
@@ -420,7 +425,8 @@ class WriteCoordinator(NodeProtocol):
 
     def _write_merged(self) -> None:
         repair = self._reads.quorum.repair
-        merged, repair.merged = repair.merged, []
+        merged = repair.merged
+        repair.merged = []
         for record in merged:
             self.repair(*record)
 

@@ -65,7 +65,8 @@ def getuser(call: Call) -> None:
 
 
 def _described(selector: Selector) -> dict[bytes | str, Value]:
-    keys, channels = b" ".join(selector.key_rules()), b" ".join(selector.channel_rules())
+    keys = b" ".join(selector.key_rules())
+    channels = b" ".join(selector.channel_rules())
     return {"commands": " ".join(selector.commands), "keys": keys, "channels": channels}
 
 
@@ -126,7 +127,8 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
         made.append((changed or document).users)
         return changed
 
-    client, document = call.client, document_of(call.node)
+    client = call.client
+    document = document_of(call.node)
     try:
         changed = following(document)
     except ChangeRefused as refusal:
@@ -184,7 +186,8 @@ def cat(call: Call) -> None:
 @planned
 def dryrun(call: Call, _name: bytes, name: bytes, *words: bytes) -> Value:
     """In the bucket that a connection of the user begins with."""
-    rights, (command, line) = rights_of(document_of(call.node), name), call.table.innermost(list(words))
+    rights = rights_of(document_of(call.node), name)
+    (command, line) = call.table.innermost(list(words))
     if rights is None:
         raise Refused(f"User '{printable(name)}' not found")
     if command is None:
@@ -207,7 +210,8 @@ def genpass(_call: Call, _name: bytes, text: bytes = b"%d" % PASSWORD_BITS) -> V
 
 @planned
 def log(call: Call, _name: bytes, word: bytes = b"%d" % LOG_SHOWN) -> Value:
-    entries, wall_ms = call.client.clients.denials.entries, call.node.now.wall_ms
+    entries = call.client.clients.denials.entries
+    wall_ms = call.node.now.wall_ms
     if word.upper() == b"RESET":
         entries.clear()
         return DONE

@@ -58,7 +58,8 @@ def without_secrets(line: Request) -> Request:
 class _AuditedCall(Call):
     def log(self, event: str, **more: str) -> None:
         words = [printable(word) for word in without_secrets(self.arguments)[:WORDS_MAX]]
-        user, command = printable(self.client.login.rights.name), " ".join(words)
+        user = printable(self.client.login.rights.name)
+        command = " ".join(words)
         bucket = {"bucket": self.node.bucket.label} if self.command.name == "flushdb" else {}
         self.client.clients.audit(
             event, user=user, client=self.client.transport.address, command=command, **bucket, **more

@@ -70,7 +70,9 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Value:
 
 @planned
 def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value:
-    node, document, name = call.node, document_of(call.node), _name(backup)
+    node = call.node
+    document = document_of(call.node)
+    name = _name(backup)
     match action.upper(), words:
         case b"BEGIN", [buckets]:
             try:

@@ -84,9 +84,11 @@ def _visible(call: Call, document: Document) -> list[BucketRules]:
 def _usage(call: Call) -> Value:
     """Keys and bytes are those of one copy of the whole bucket. The requests are those of this node's clients."""
     wait(call.node.key_counts.update)
-    counts, usage = call.node.key_counts.buckets, []
+    counts = call.node.key_counts.buckets
+    usage = []
     for rules in _visible(call, document_of(call.node)):
-        bucket, counted = _bucket(call, rules.label).bucket, counts.get(rules.number, BucketKeys(0, 0, 0))
+        bucket = _bucket(call, rules.label).bucket
+        counted = counts.get(rules.number, BucketKeys(0, 0, 0))
         fields = {"keys": counted.keys, "bytes": counted.size_bytes, "requests": bucket.requests}
         usage.append({"bucket": rules.label, **fields, "full": int(bucket.is_full)})
     return cast("Value", usage)
@@ -146,7 +148,8 @@ def _settings(call: Call, words: Sequence[bytes]) -> Settings:
 
 def _check_function(call: Call, policy: str) -> None:
     """This node must have the merge function; another node that lacks it keeps siblings."""
-    name, names = policy.removeprefix(buckets.MERGE), call.node.merging.names
+    name = policy.removeprefix(buckets.MERGE)
+    names = call.node.merging.names
     if name != policy and name not in names:
         raise CommandError(
             f"ERR this node has no merge function {name}: install a package with an entry point of that name in group "
@@ -159,7 +162,8 @@ def _change(call: Call, change: Callable[..., Document | None], label: str | Non
     try:
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty as refusal:
-        call.node, call.level = _bucket(call, label or ""), ALL
+        call.node = _bucket(call, label or "")
+        call.level = ALL
         if _has_keys(call):
             raise Refused(refusal.reason) from None
         return _change(call, partial(change, is_empty=True), label)
@@ -210,4 +214,5 @@ def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = Non
     return DONE
 
 
-flushdb, flushall = planned(partial(flush, of_all=False)), planned(partial(flush, of_all=True))
+flushdb = planned(partial(flush, of_all=False))
+flushall = planned(partial(flush, of_all=True))

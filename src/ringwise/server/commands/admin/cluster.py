@@ -29,7 +29,8 @@ def unless_hidden(command: Command) -> Command:
 
     Ringwise's own tools are exempt, because they find the members with CLUSTER NODES.
     """
-    served, unserved = CommandTable(command.subcommands), SUBCOMMANDS.get(command.name, {})
+    served = CommandTable(command.subcommands)
+    unserved = SUBCOMMANDS.get(command.name, {})
 
     def run(call: Call) -> None:
         if call.client.sees_cluster or call.client.profile.name == ADMIN_CLIENT_NAME:
@@ -100,7 +101,8 @@ def slots(call: Call, cluster: ClusterMap) -> Value:
     ]
     middle: list[Value] = []
     for first, last, (primary, *others) in cluster.ranges():
-        begin, end = max(first, lowest[primary] + 1), min(last, highest[primary] - 1)
+        begin = max(first, lowest[primary] + 1)
+        end = min(last, highest[primary] - 1)
         if begin <= end:
             middle.append([begin, end, described[primary], *(described[each] for each in others if each in replicas)])
     tails: list[Value] = [[highest[member], highest[member], described[member]] for member in with_tail]

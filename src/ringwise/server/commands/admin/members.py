@@ -98,7 +98,8 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
         case b"REMOVE-MACHINE", [name]:
             return change_machine(call, remove_machine, name)
         case b"REMOVE-DATACENTERS", [labels, *rest]:
-            names, how = [datacenter_named(printable(each)) for each in labels.split(b",")], _Removal.of(call, rest)
+            names = [datacenter_named(printable(each)) for each in labels.split(b",")]
+            how = _Removal.of(call, rest)
             change = partial(node.remove_datacenters, names, how.force, drop=how.drop)
         case b"RECOVER", [_, *_]:
             change = partial(node.recover, list(map(printable, words)))
@@ -157,7 +158,8 @@ def _weight_of(text: bytes) -> float:
 
 def _status(node: Node) -> Value:
     document = document_of(node)
-    change, (slots, planned) = requested_change(document), count_slots(document)
+    change = requested_change(document)
+    (slots, planned) = count_slots(document)
     weights: list[Value] = [
         {"node": name, "before": before, "after": after} for name, (before, after) in change.weights.items()
     ]
@@ -216,7 +218,8 @@ def _outage(node: Node, document: Document, down: Collection[NodeId]) -> dict[by
 
 def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
     """Of the moves that are left: the slots that each member copies now, and those that new owners have already."""
-    arriving, switched = Counter[str](), 0
+    arriving = Counter[str]()
+    switched = 0
     for number, size in document.route_sizes.items() if document.table.routes else ():
         lists, phase = document.routes[number]
         if phase == SWITCHED:
@@ -244,7 +247,8 @@ def moves_made(document: Document) -> int:
 
 def _plan(call: Call, change: Callable[[Document], Preview]) -> Value:
     """Computes what a change would move, and changes nothing."""
-    node, document = call.node, document_of(call.node)
+    node = call.node
+    document = document_of(call.node)
     call.hold_back_others()
     wait(node.key_counts.update)
     result = wait(partial(node.compute, partial(change, document)))

@@ -28,7 +28,8 @@ def monitor(call: Call) -> None:
 
 def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request], waiting: Iterable[Request]) -> None:
     """`waiting`: earlier requests of the sender that have not run yet. A monitor that has lost its right is closed."""
-    node, lines = reduce(selected_after, waiting, sender.node), []
+    node = reduce(selected_after, waiting, sender.node)
+    lines = []
     for request in requests:
         node = selected_after(node, request)
         if words := _without_passwords(table, request):

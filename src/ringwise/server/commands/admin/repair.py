@@ -14,7 +14,8 @@ from ringwise.wire.replies import Value
 
 @planned
 def rw_repair(call: Call, *words: bytes) -> Value:
-    node, topology = call.node, call.node.topology
+    node = call.node
+    topology = call.node.topology
     if not topology.formed:
         raise CommandError("CLUSTERDOWN nothing was ever written to this cluster, so there is nothing to compare")
     if [word.upper() for word in words] == [b"STATUS"]:
@@ -27,7 +28,8 @@ def rw_repair(call: Call, *words: bytes) -> Value:
 
 
 def _status(repair: AntiEntropy, topology: Topology) -> Value:
-    peer, report = repair.with_peer, repair.report
+    peer = repair.with_peer
+    report = repair.report
     status: dict[bytes | str, Value] = {
         "running": int(repair.running),
         "with": topology.members[peer].name if peer and peer in topology.members else "",

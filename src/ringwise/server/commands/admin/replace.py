@@ -51,7 +51,8 @@ def _status(node: Node) -> Value:
 
 def copying(node: Node) -> dict[bytes | str, Value]:
     """The progress of this node's own bootstrap, and that with each donor."""
-    topology, bootstrap = node.topology, node.bootstrap
+    topology = node.topology
+    bootstrap = node.bootstrap
     sources: list[Value] = [
         {
             "from": topology.name_of(peer),

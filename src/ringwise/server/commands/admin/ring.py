@@ -24,7 +24,8 @@ class SlotOption(Options):
 
 @planned
 def rw_ring(call: Call, options: SlotOption) -> Value:
-    topology, slot = call.node.topology, options.slot
+    topology = call.node.topology
+    slot = options.slot
     document_of(call.node)
     if slot is None:
         return _ring(topology)
@@ -32,7 +33,8 @@ def rw_ring(call: Call, options: SlotOption) -> Value:
 
 
 def _ring(topology: Topology) -> Value:
-    owned, first = Counter[bytes](), Counter[bytes]()
+    owned = Counter[bytes]()
+    first = Counter[bytes]()
     for owners in islice(topology.owners, SLOTS):
         first[owners[0]] += 1
         for owner in owners:

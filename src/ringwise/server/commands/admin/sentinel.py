@@ -62,7 +62,8 @@ def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
     replica = call.node.member if is_ruby else call.node.sentinel.replica_of(named)
     port = cluster_port(replica) if is_ruby else replica.port
     if is_ruby:
-        seekers, host = _seekers(call.client), _host_of(call.client)
+        seekers = _seekers(call.client)
+        host = _host_of(call.client)
         seekers.pop(host, None)
         seekers[host] = call.node.now.now_ms + SEEKER_MS
     described = _instance(f"{replica.public_host}:{port}", replica, "slave") | {

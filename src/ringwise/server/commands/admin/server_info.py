@@ -75,7 +75,8 @@ class _ListOptions(Options):
 @planned
 def command_list(call: Call, _name: bytes, options: _ListOptions) -> Value:
     """COMMAND LIST [FILTERBY MODULE | ACLCAT | PATTERN …]"""
-    commands, pattern = call.table.commands, options.filterby[1].decode("utf-8", "replace")
+    commands = call.table.commands
+    pattern = options.filterby[1].decode("utf-8", "replace")
     match options.filterby[0]:
         case b"module":
             return []
@@ -181,7 +182,8 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
     settings = _settings(call)
     changes: dict[str, str] = {}
     for name_, value_ in zip(pairs[::2], pairs[1::2], strict=True):
-        name, value = name_.decode("utf-8", "replace").lower(), value_.decode("utf-8", "replace")
+        name = name_.decode("utf-8", "replace").lower()
+        value = value_.decode("utf-8", "replace")
         if name not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{printable(name_)}'")
         failed = f"ERR CONFIG SET failed (possibly related to argument '{name}') - "
@@ -260,7 +262,8 @@ def debug_sleep(call: Call) -> None:
 
 
 def _settings(call: Call) -> dict[str, str]:
-    config, document = call.node.config, call.node.topology.document
+    config = call.node.config
+    document = call.node.topology.document
     return {
         "save": "",
         "appendonly": "yes",
@@ -352,18 +355,21 @@ def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
 
 def _bytes(name: str, size: int) -> dict[str, object]:
     """A number of bytes, also in a form for people, as in Redis."""
-    human, unit = float(size), "B"
+    human = float(size)
+    unit = "B"
     for larger in "KMGTP":
         if human < 1024:
             break
-        human, unit = human / 1024, larger
+        human = human / 1024
+        unit = larger
     return {name: size, f"{name}_human": f"{human:.2f}{unit}" if unit != "B" else f"{size}B"}
 
 
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
     nodes = max(1, len(call.node.topology.members)) if call.client.profile.on_cluster_port else 1
-    document, buckets = call.node.topology.document, call.node.key_counts.buckets
+    document = call.node.topology.document
+    buckets = call.node.key_counts.buckets
     return {
         f"db{rules.label}": f"keys={counted.keys // nodes},expires={counted.expires // nodes},avg_ttl={counted.ttl_ms}"
         for rules in (document.all_buckets() if document is not None else ())
@@ -383,7 +389,8 @@ def _backlog(backlog: Backlog, slots: int, wall_ms: int) -> dict[str, object]:
 
 
 def _backups(call: Call) -> dict[str, object]:
-    jobs, wall_ms = call.client.clients.jobs, call.node.now.wall_ms
+    jobs = call.client.clients.jobs
+    wall_ms = call.node.now.wall_ms
     last = jobs.last_backups if jobs is not None else LastBackups()
     times = {"good_backup_s_ago": last.good_ms, "complete_backup_s_ago": last.complete_ms}
     fields: dict[str, object] = dict.fromkeys([*times, "future_backup_s_ahead"], "")
@@ -429,7 +436,8 @@ def _offers_cluster_mode(call: Call) -> bool:
 
 def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
     """Returns a function for each section, so that a client pays only for those that it names."""
-    node, clients = call.node, call.client.clients
+    node = call.node
+    clients = call.client.clients
     topology = node.topology
     up_s = max(0, node.now.wall_ms - clients.started_ms) // 1000
     members = topology.members.values()

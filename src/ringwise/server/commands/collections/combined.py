@@ -36,7 +36,9 @@ def count(result: Combination, limit: int) -> int:
 
 def as_set(view: View, result: Result) -> Value:
     """A long reply is counted first, and computed again while it is sent. It may pause."""
-    found, first, first_bytes = (name for name, score in paced(result().candidates) if score is not None), [], 0
+    found = (name for name, score in paced(result().candidates) if score is not None)
+    first = []
+    first_bytes = 0
     for name in found:
         first.append(name)
         if (first_bytes := first_bytes + len(name) + MEMBER_BYTES) > KEPT_BYTES_MAX:
@@ -72,7 +74,9 @@ def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result
     values = view.at_length(as_arguments)
     names = values if role == MEMBER else values[::2]
     bytes_max = limit_for(view, names, "set" if role == MEMBER else SORTED.noun)
-    replaces, expiry_ms, flags = True, 0, 0
+    replaces = True
+    expiry_ms = 0
+    flags = 0
     view.send(target, place, replaces, bytes_max, expiry_ms, flags, role.encode(), *values)
     return len(names)
 

@@ -65,8 +65,11 @@ class _Line:
 
     def __init__(self, words: Sequence[bytes], width: int, bad_count: str, cut_short: str) -> None:
         self.fields: Sequence[bytes] = ()
-        self._words, self._at, self._width = words, 0, width
-        self._bad_count, self._cut_short = bad_count, cut_short
+        self._words = words
+        self._at = 0
+        self._width = width
+        self._bad_count = bad_count
+        self._cut_short = cut_short
 
     def options(self, *known: bytes) -> Iterator[bytes]:
         """In upper case. Afterwards, it has its `fields`."""
@@ -112,7 +115,8 @@ def _with_options(view: View, words: Sequence[bytes], sets: bool) -> tuple[_Time
     """Of HSETEX or HGETEX: the time, the condition, and the fields."""
     line = _Line(words, 1 + sets, "ERR invalid number of fields", wrong_arity(view.name))
     timeless, meaning = (b"KEEPTTL", _Time(KEEP)) if sets else (b"PERSIST", _NEVER)
-    time, condition = None, 0
+    time = None
+    condition = 0
     for word in line.options(*_UNITS, timeless, *(_OF_ALL_FIELDS if sets else ())):
         if word in _OF_ALL_FIELDS:
             if condition:
@@ -160,7 +164,8 @@ def _for_ttl(view: View, key: Key, *words: bytes, unit: Unit = EX) -> tuple[obje
 @read(prepare=_for_ttl)
 def httl(view: View, key: bytes, unit: Unit, *names: Member) -> Value:
     """Seconds are rounded up."""
-    record, (unit_ms, is_relative) = view.read(key), unit
+    record = view.read(key)
+    (unit_ms, is_relative) = unit
     if not versions.allows_type(HASH.entry, record, view.wall_ms):
         raise WrongType
     since_ms = is_relative * view.now_ms

@@ -147,7 +147,8 @@ def _around_member(view: View, key: Key, member: bytes, *words: bytes) -> _Parse
 
 
 def _around(view: View, centre: Place | bytes, radius: bytes, unit: bytes, *words: bytes) -> _Search:
-    circle, options = _circle(view, radius, unit), _RadiusOptions.of(view, words)
+    circle = _circle(view, radius, unit)
+    options = _RadiusOptions.of(view, words)
     search = _Search(centre, *circle, options, *options.store)
     if search.target is not None and view.name.endswith("_ro"):
         raise CommandError(SYNTAX)
@@ -181,7 +182,8 @@ def _circle(view: View, radius: bytes, unit: bytes) -> tuple[Area, float]:
 
 
 def _box(view: View, width: bytes, height: bytes, unit: bytes) -> tuple[Area, float]:
-    east, north = score_in(width, "ERR need numeric width") / 2, score_in(height, "ERR need numeric height") / 2
+    east = score_in(width, "ERR need numeric width") / 2
+    north = score_in(height, "ERR need numeric height") / 2
     if min(east, north) < 0:
         raise CommandError("ERR height or width cannot be negative")
     unit_m = _metres_in(view, unit)
@@ -212,7 +214,8 @@ class _Match(NamedTuple):
 
 
 def _matches(view: View, key: bytes, search: _Search) -> list[_Match]:
-    options, scores = search.options, view.scores(key)
+    options = search.options
+    scores = view.scores(key)
     if not scores:
         return []
     found = islice(_within(scores, search), options.count if options.any else None)
@@ -220,13 +223,16 @@ def _matches(view: View, key: bytes, search: _Search) -> list[_Match]:
 
 
 def _within(scores: Scores, search: _Search) -> Iterator[_Match]:
-    centre, area, options = search.centre, search.area, search.options
+    centre = search.centre
+    area = search.area
+    options = search.options
     if isinstance(centre, bytes):
         if (score := scores.get(centre)) is None:
             raise CommandError("ERR could not decode requested zset member")
         centre = Place.of(score)
     direction = options.direction or int(options.count is not None and not options.any)  # COUNT means the nearest
-    all_, room = ranked(scores), Room("search a smaller area, or use COUNT with ANY")
+    all_ = ranked(scores)
+    room = Room("search a smaller area, or use COUNT with ANY")
     if direction > 0 and options.count and not options.any:
         found = nearest(all_, centre, area, options.count)
     else:

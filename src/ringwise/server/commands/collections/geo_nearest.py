@@ -30,7 +30,9 @@ def nearest(all_: Ranked, centre: Place, area: Area, count: int) -> Iterator[tup
         if not squares or squares[0][0] > reach_m:
             return
         _, start, stop = heappop(squares)
-        first, end, quarter = rank_at(start), rank_at(stop), (stop - start) // 4
+        first = rank_at(start)
+        end = rank_at(stop)
+        quarter = (stop - start) // 4
         if quarter and end - first >= CROWDED_FROM:
             for low in range(start, stop, quarter):
                 heappush(squares, (centre.least_distance_m(range(low, low + quarter)), low, low + quarter))

@@ -38,13 +38,16 @@ class Place(NamedTuple):
 
     def distance_m(self, other: Place) -> float:
         """By the haversine formula."""
-        own, theirs = radians(self.latitude), radians(other.latitude)
-        north, east = sin((theirs - own) / 2), sin((radians(other.longitude) - radians(self.longitude)) / 2)
+        own = radians(self.latitude)
+        theirs = radians(other.latitude)
+        north = sin((theirs - own) / 2)
+        east = sin((radians(other.longitude) - radians(self.longitude)) / 2)
         return 2 * EARTH_RADIUS_M * asin(min(1.0, sqrt(north * north + cos(own) * cos(theirs) * east * east)))
 
     def least_distance_m(self, square: range) -> float:
         """Returns a lower bound of the distance to the places in an aligned square, which is given by its scores."""
-        (west, south), (east, north) = Place.of(square[0]), Place.of(square[-1])
+        (west, south) = Place.of(square[0])
+        (east, north) = Place.of(square[-1])
         longitude, latitude = self
         across = 0.0 if west <= longitude <= east else min((west - longitude) % 360, (longitude - east) % 360)
         along = max(south - latitude, latitude - north, 0.0)
@@ -71,7 +74,8 @@ class Area(NamedTuple):
     def score_ranges(self, centre: Place) -> list[range]:
         """They cover the area, ascend, and do not overlap."""
         reach = degrees(self.north_m / EARTH_RADIUS_M)
-        south, north = max(centre.latitude - reach, -LATITUDE_MAX), min(centre.latitude + reach, LATITUDE_MAX)
+        south = max(centre.latitude - reach, -LATITUDE_MAX)
+        north = min(centre.latitude + reach, LATITUDE_MAX)
         rows = _cells(south, north, LATITUDE_MAX)
         columns = self._columns(centre.longitude, max(-south, north))
         shift = (max(len(rows), sum(map(len, columns))) // _SQUARES_ACROSS).bit_length()
@@ -102,7 +106,8 @@ def _cells(low: float, high: float, limit: float) -> range:
 
 
 def _middle(cell: int, limit: float) -> float:
-    low, high = cell / _CELLS * 2 * limit - limit, (cell + 1) / _CELLS * 2 * limit - limit
+    low = cell / _CELLS * 2 * limit - limit
+    high = (cell + 1) / _CELLS * 2 * limit - limit
     return min((low + high) / 2, limit)
 
 

@@ -68,7 +68,8 @@ def lindex(view: View, key: Key, index: bytes) -> Value:
 def lrange(view: View, key: Key, start: int, stop: int) -> Value:
     found = _elements(view, key)
     first, end = span(start, stop, len(found))
-    count, size = end - first, size_of(view.read(key))
+    count = end - first
+    size = size_of(view.read(key))
     if size <= PIECE_BYTES:
         return list(found.between(first, end))
     return array_reply(
@@ -96,8 +97,12 @@ class _SearchOptions(Options):
 
 @read
 def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Value:
-    found, rank, count = _elements(view, key), options.rank, options.count
-    size, skipped, reply = len(found), abs(rank) - 1, LongArray()
+    found = _elements(view, key)
+    rank = options.rank
+    count = options.count
+    size = len(found)
+    skipped = abs(rank) - 1
+    reply = LongArray()
     wanted = 1 if count is None else count or size
     for at in range(0, most := min(size, options.maxlen or size), READ_AT_ONCE):
         if at:
@@ -144,7 +149,8 @@ def _remove(
 
 @plan(long_if=always)
 def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes) -> int:
-    left, most = count >= 0, abs(count) or _LONG_MAX
+    left = count >= 0
+    most = abs(count) or _LONG_MAX
 
     def remove(at_once: int) -> tuple[int, lists.Stretch | None]:
         return view.ask(key, lists.list_remove, left, min(at_once, most), *lists.WHOLE, element)
@@ -155,7 +161,8 @@ def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes
 
 @plan(long_if=always)
 def ltrim(view: View, key: Key, start: int, stop: int) -> Value:
-    total, trim = 0, partial(view.ask, key, lists.list_trim, start, stop)
+    total = 0
+    trim = partial(view.ask, key, lists.list_trim, start, stop)
     for left, stretch in whole_or_first_part(view, trim, CHANGED_AT_ONCE):
         total = _remove(view, key, left, _LONG_MAX, stretch, total=total)
     return DONE

@@ -27,7 +27,8 @@ from ringwise.wire.replies import Encoded
 WALKED_BYTES_MAX = 4 * 1024 * 1024  # its members travel in one frame
 LARGER_BY = 4  # to ask for a member costs as much as to fetch so many
 
-_NAMES, _SCORES = msgpack.Decoder(list[bytes]), msgpack.Decoder(dict[bytes, float])
+_NAMES = msgpack.Decoder(list[bytes])
+_SCORES = msgpack.Decoder(dict[bytes, float])
 
 
 def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> list[Operand]:

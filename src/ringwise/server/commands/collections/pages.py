@@ -90,7 +90,8 @@ def page_reply(
     `if_compact` returns all names in order, if they are few."""
     if not names:
         return [b"0", []]
-    count, most = options.get().count, most_members(size_of(record), len(names))
+    count = options.get().count
+    most = most_members(size_of(record), len(names))
     if not cursor and most is None and size_of(record) <= PIECE_BYTES and (whole := if_compact()):
         matches = options.get().match
         return [b"0", [part for name in whole if matches is None or matches(name) for part in parts(name)]]

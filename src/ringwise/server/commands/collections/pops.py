@@ -50,7 +50,8 @@ def _of_one(_view: View, keys: _Keys, timeout_ms: _Timeout, *, kind: Kind, first
 
 
 def _of_many(view: View, keys: _CountedKeys, end: bytes, options: Late[_PopOptions], *, kind: Kind) -> tuple[Pop]:
-    first, most = _ENDS[kind.name](view, end), options.get().count
+    first = _ENDS[kind.name](view, end)
+    most = options.get().count
     return (Pop([check_key(view, key) for key in keys], kind, first, most),)
 
 
@@ -62,7 +63,8 @@ def _of_many_until(
 
 
 def _pop(view: View, pop: Pop) -> Value:
-    keys, nothing = distinct(pop.keys), NULL_ARRAY[view.protocol]
+    keys = distinct(pop.keys)
+    nothing = NULL_ARRAY[view.protocol]
     if len(keys) > 1:
         view.fetch_outlines(keys)
         keys = [key for key in keys if view.visible(key) is not None]

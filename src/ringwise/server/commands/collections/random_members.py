@@ -31,7 +31,8 @@ def by_chance(
     members = view.decode(decoder, view.read(key))
     if count is None:
         return next(iter(selection.by_chance(members, 1, view.rng)), None)
-    wanted, protocol = abs(min(count, len(members))), view.protocol
+    wanted = abs(min(count, len(members)))
+    protocol = view.protocol
     if wanted > (most_members(size_of(view.read(key)), len(members)) or wanted):
         raise too_long()
 

@@ -30,7 +30,8 @@ class RangeRemoval(StepFunction):
         reply = view.outcome(view.step(key, KeyStep(COMMANDS, line, sent, self, self.parse(sent))))
         if not reply.startswith(b"-ERR "):
             return Encoded(reply)
-        by, total = name.upper().removeprefix(b"ZREMRANGEBY"), 0
+        by = name.upper().removeprefix(b"ZREMRANGEBY")
+        total = 0
         Range(by, start, stop).check()  # With a valid range, only a limit gives this code.
         rest: list[bytes] = []
         while True:
@@ -43,7 +44,8 @@ class RangeRemoval(StepFunction):
 
 def _may_be_large(call: Call) -> bool:
     """Later commands on the key wait for a plan, so there is none if this node's copy shows that it is needless."""
-    node, key = call.node, call.arguments[1]
+    node = call.node
+    key = call.arguments[1]
     if not can_be(call, key):
         return False
     slot = node.bucket.slot_of(key)

@@ -94,7 +94,9 @@ def _parsed(view: View, key: Key, options: _SortOptions) -> tuple[bytes, _SortOp
 
 def _elements(view: View, key: bytes, options: _SortOptions) -> list[bytes]:
     """All of them. If they keep their order, only those of the result. That order is by bytes in a set."""
-    shown, room, elements = view.visible(key), Room(ADVICE), []
+    shown = view.visible(key)
+    room = Room(ADVICE)
+    elements = []
     role = LIST.entry if shown is None else shown.content_type
     for element in paced(view.members(key) if role == MEMBER else _in_order(view, key, role, options)):
         room.take(element)
@@ -141,7 +143,8 @@ def _values(view: View, elements: list[bytes], patterns: Sequence[_Pattern]) -> 
     if not patterns:
         return elements
     fetch = view.fetch if any(pattern.field for pattern in patterns) else view.fetch_outlines
-    room, values = Room(ADVICE), []
+    room = Room(ADVICE)
+    values = []
 
     def add(part: list[tuple[bytes, _Pattern]]) -> None:
         for element, pattern in part:
@@ -165,7 +168,10 @@ def _reply(view: View, values: Values) -> Value:
 
 def _store(view: View, target: bytes, values: Values) -> int:
     items = view.at_length(lambda: [value or b"" for value in paced(values)])
-    replaces, bytes_max, expiry_ms, flags = True, limit_for(view, items, LIST.noun), 0, 0
+    replaces = True
+    bytes_max = limit_for(view, items, LIST.noun)
+    expiry_ms = 0
+    flags = 0
     view.send(target, place, replaces, bytes_max, expiry_ms, flags, LIST.entry.encode(), *items)
     return len(items)
 

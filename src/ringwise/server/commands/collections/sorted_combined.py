@@ -62,7 +62,8 @@ def _result(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any])
 
 def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Value:
     result = _result(view, how, keys, options)
-    members, scores = view.at_length(combined.by_score, result), options.get().withscores
+    members = view.at_length(combined.by_score, result)
+    scores = options.get().withscores
     header = b"*%d\r\n" % (len(members) * (2 if scores and view.protocol == 2 else 1))
     elements = scored_replies(members, view.protocol) if scores else (bulk(name) for _, name in members)
     return array_reply(header, len(members), elements)

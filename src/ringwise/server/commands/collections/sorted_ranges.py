@@ -82,7 +82,8 @@ def _range_of(view: View, key: bytes, range_: Range) -> Combination:
 @query
 def short_range(view: View, key: Key, range_: bytes) -> Encoded:
     """Its members and their scores in msgpack; nil if they are too many for the arguments of a step."""
-    members, size = [], 0
+    members = []
+    size = 0
     for member, score in paced(_range_of(view, key, msgpack.decode(range_, type=Range)).candidates):
         if score is not None:
             members.append((member, score))

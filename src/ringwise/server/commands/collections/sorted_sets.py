@@ -42,7 +42,8 @@ class _AddOptions(Options):
 
 def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int | None, int, list[bytes]]:
     """`rest`: scores and members. With INCR, it returns no limit."""
-    conditions, increments = options.conditions, options.incr
+    conditions = options.conditions
+    increments = options.incr
     if len(rest) % 2 or not rest:
         raise CommandError(SYNTAX)
     if conditions & (conditions - 1):  # several
@@ -55,7 +56,8 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
         return key, None if increments else limit_for(view, rest[1:], "sorted set"), conditions, flat
     if increments:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    flat, texts = [*rest], rest[::2]
+    flat = [*rest]
+    texts = rest[::2]
     are_plain = _PLAIN_SCORES(joined := b" ".join(texts)) and joined.count(b" ") < len(texts)
     flat[::2], flat[1::2] = rest[1::2], list(map(score_bytes, map(float, texts) if are_plain else map(score_in, texts)))
     return key, limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat

@@ -106,7 +106,8 @@ def _type(_call: Call, text: bytes) -> str:
 @planned
 def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
     """A member that is down or silent is left out."""
-    scope, wanted = _usual_scope(call), Connections(LIST)
+    scope = _usual_scope(call)
+    wanted = Connections(LIST)
     if len(options) > 1 and options[-2].upper() == b"SCOPE":
         options, scope = options[:-2], _scope(call, options[-1])
     match [option.upper() for option in options]:
@@ -127,7 +128,8 @@ def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
 
 def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool) -> int:
     """Ends connections, or their waits. Returns how many."""
-    own, is_one = call.client, wanted.ids is not None or bool(wanted.addresses)
+    own = call.client
+    is_one = wanted.ids is not None or bool(wanted.addresses)
     count, _ = _act(wanted, [each for each in own.visible_clients().values() if each is not own or not skips_own], own)
     if scope == CLUSTER or (scope != NODE and is_one and not count):
         answers, is_partial = _ask_others(call, wanted)

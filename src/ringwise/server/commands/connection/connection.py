@@ -63,7 +63,8 @@ def auth(call: Call, first: bytes, second: bytes | None = None) -> Value:
 
 def _log_in(call: Call, user: bytes, password: bytes) -> None:
     """Raises CommandError unless the password is right. Later commands of the client wait."""
-    client, clients = call.client, call.client.clients
+    client = call.client
+    clients = call.client.clients
     if call.is_queued and (document := call.node.topology.document) is not None and document.users:
         raise CommandError("ERR AUTH inside MULTI is not allowed")  # its commands were judged for the present user
     call.hold_back_others()
@@ -168,7 +169,8 @@ def client_switch(call: Call) -> None:
 
 def client_reply(call: Call) -> None:
     """CLIENT REPLY ON | OFF | SKIP. Only ON is answered."""
-    client, how = call.client, call.arguments[2].upper()
+    client = call.client
+    how = call.arguments[2].upper()
     if how not in (b"ON", b"OFF", b"SKIP"):
         raise CommandError(SYNTAX)
     if how != b"ON" and call.order is not client.order:

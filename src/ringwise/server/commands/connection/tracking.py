@@ -34,7 +34,8 @@ class _TrackingOptions(Options):
 
 @planned
 def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF=False)], *words: bytes) -> Value:
-    client, options = call.client, _TrackingOptions.of(call, words)
+    client = call.client
+    options = _TrackingOptions.of(call, words)
     if not is_on:
         client.stop_tracking()
         return DONE
@@ -95,7 +96,8 @@ def _check_prefixes(call: Call, present: list[bytes], added: list[bytes]) -> Non
 
 def caching(call: Call) -> None:
     _refuse_in_transaction(call)
-    tracker, word = call.client.tracker, call.arguments[2].upper()
+    tracker = call.client.tracker
+    word = call.arguments[2].upper()
     if tracker is None:
         raise Refused(
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
@@ -118,7 +120,8 @@ def getredir(call: Call) -> None:
 
 
 def info(call: Call) -> None:
-    tracker, flags = call.client.tracker, {"off": True}
+    tracker = call.client.tracker
+    flags = {"off": True}
     if tracker is not None:
         flags = {
             "on": True,

@@ -30,7 +30,8 @@ def wait(call: Call) -> None:
     timeout_ms = integer_of(call.arguments[2], "ERR timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandError("ERR timeout is negative")
-    client, topology = call.client, call.node.topology
+    client = call.client
+    topology = call.node.topology
     written = client.written.keys
     elsewhere = client.written.take_elsewhere()
     keys = list(dict.fromkeys(filter(None, written)))
@@ -64,7 +65,8 @@ def wait(call: Call) -> None:
             call.answer(count)
 
     def confirm(r: int) -> None:
-        level, done = Level(r=r, w=MAJORITY, repair=True, name=f"r={r}"), partial(confirmed, r)
+        level = Level(r=r, w=MAJORITY, repair=True, name=f"r={r}")
+        done = partial(confirmed, r)
         gather = Outlines(call, len(keys), done, done)
         for index, key in enumerate(keys):
             call.node.get(key, level, gather, index)

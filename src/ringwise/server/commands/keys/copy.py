@@ -92,7 +92,8 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Valu
 
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
-    record, to = view.read(source), bucket or view.node
+    record = view.read(source)
+    to = bucket or view.node
     if (shown := view.visible(source)) is None:
         return False
     size = _place_large(view, source, target, bucket, replaces, moves=True)
@@ -123,7 +124,8 @@ def _place_large(
     """As `place_large`. Raises CopyTooLarge if the source can go in neither way."""
     if (shown := view.visible(source)) is None or versions.is_plain(shown):
         return None
-    record, at_once = view.read(source), max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
+    record = view.read(source)
+    at_once = max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
     content = partial(content_of, shown.content_type, record, view.wall_ms)
     size = place_large(
         view,
@@ -148,9 +150,11 @@ def _place(
     """Returns whether the target has got what the record shows."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
-    flags, copied = version.flags, partial(copied_values, record, version)
+    flags = version.flags
+    copied = partial(copied_values, record, version)
     if keeps_positions and version.content_type == LIST.entry:
-        flags, copied = WITH_POSITIONS, partial(copied_entries, record)
+        flags = WITH_POSITIONS
+        copied = partial(copied_entries, record)
     values = view.at_length(copied, view.wall_ms)
     limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)
     head = replaces, limit, version.expiry_ms, flags, version.content_type.encode()

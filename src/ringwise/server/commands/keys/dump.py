@@ -78,7 +78,8 @@ def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
 def rw_xdump(view: View, key: Key) -> Value:
     stream_of(view, key)  # raises WrongType
     check_shown(view.bucket, view.read(key), view.wall_ms)
-    values, reply = copied_rows(stream) if (stream := stream_of(view, key)) else [], LongArray()
+    values = copied_rows(stream) if (stream := stream_of(view, key)) else []
+    reply = LongArray()
     for at in range(0, len(values), READ_AT_ONCE):
         view.pause()
         reply.add_strings(values[at : at + READ_AT_ONCE])
@@ -119,7 +120,8 @@ def _visible(version: Sibling, record: bytes, wall_ms: int, cursor: bytes | None
         return ["hyperloglog", version.value, version.expiry_ms, "", 0]
     if versions.is_plain(version):
         return _string(version)
-    kind, is_small = type_of(version), not is_large_collection(record)
+    kind = type_of(version)
+    is_small = not is_large_collection(record)
     if cursor is None:
         is_whole = is_small or size_of(record) <= whole_bytes_max
         return [

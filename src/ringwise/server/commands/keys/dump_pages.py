@@ -37,14 +37,17 @@ def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: boo
         raise CommandError("ERR invalid cursor")
     members: list[bytes] = []
     expiries_ms: list[Value] = []
-    size, last, following = 0, b"", b""
+    size = 0
+    last = b""
+    following = b""
     for place, parts, expiry_ms in members_from(kind, record, wall_ms, cursor[len(FIRST) :]):
         if (len(expiries_ms) >= MEMBERS_MAX or size >= BYTES_MAX) and place != last and not whole:
             following = FIRST + place
             break
         members += parts
         expiries_ms.append(expiry_ms)
-        size, last = size + sum(map(len, parts)), place
+        size = size + sum(map(len, parts))
+        last = place
     if kind == "stream" and (stream := stream_in(record, wall_ms)):
         members = _with_groups(stream, members, is_last=not following)
     return Page([*members], following, expiries_ms if any(expiries_ms) else [])

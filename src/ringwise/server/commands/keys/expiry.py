@@ -21,7 +21,8 @@ from ringwise.wire.replies import Value
 
 Lifetime: TypeAlias = tuple[Unit, bytes] | tuple[()]  # for `expiry_of`; empty if the option names no time
 LIFETIMES = {"EX": followed(EX), "PX": followed(PX), "EXAT": followed(EXAT), "PXAT": followed(PXAT)}
-NO_KEY, NO_EXPIRY = -2, -1
+NO_KEY = -2
+NO_EXPIRY = -1
 
 
 class _ExpireOptions(Options):
@@ -35,7 +36,8 @@ class _ExpireOptions(Options):
 def _lifetime(
     view: View, key: Key, time: bytes, options: _ExpireOptions, *, unit: Unit = EX
 ) -> tuple[bytes, int, bool, int]:
-    conditions, (_, is_relative) = options.conditions, unit
+    conditions = options.conditions
+    (_, is_relative) = unit
     if conditions & NX and conditions != NX:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if conditions & GT and conditions & LT:
@@ -79,7 +81,8 @@ def getex(view: View, key: Key, options: _GetOptions) -> Value:
 @read
 def ttl(view: View, key: Key, *, unit: Unit) -> Value:
     """Seconds are rounded."""
-    live, (unit_ms, is_relative) = view.visible(key), unit
+    live = view.visible(key)
+    (unit_ms, is_relative) = unit
     if live is None or not live.expiry_ms:
         return NO_KEY if live is None else NO_EXPIRY
     time_ms = max(0, live.expiry_ms - view.now_ms) if is_relative else live.expiry_ms

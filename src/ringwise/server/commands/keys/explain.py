@@ -132,21 +132,33 @@ _MAP_ROLES = {
 
 def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
     state = "deleted" if sibling.tombstone else "live" if versions.is_live(sibling, wall_ms) else "expired"
-    value, content_type = b"" if sibling.tombstone else sibling.value, sibling.content_type
+    value = b"" if sibling.tombstone else sibling.value
+    content_type = sibling.content_type
     expiry_ms = sibling.expiry_ms
     if content_type == CONTRIBUTION:  # V9
-        state, value, content_type = "added", amount_in(sibling.value), ""
+        state = "added"
+        value = amount_in(sibling.value)
+        content_type = ""
     elif content_type == hyperloglog.ESTIMATE:
-        state, value, content_type = "elements", b"about %d" % hyperloglog.count(value), ""
+        state = "elements"
+        value = b"about %d" % hyperloglog.count(value)
+        content_type = ""
     elif content_type in _ROLES:
-        state, value, content_type = _ROLES[content_type], b"" if content_type == MARK else value, ""
+        state = _ROLES[content_type]
+        value = b"" if content_type == MARK else value
+        content_type = ""
     elif content_type == STREAM.entry:
-        (state, value), content_type = stream_rows.described(value), ""
+        (state, value) = stream_rows.described(value)
+        content_type = ""
     elif content_type == FIELD_EXPIRY:
-        state, value, content_type, expiry_ms = "field expiry", as_text(HASH, sibling), "", time_in(sibling)
+        state = "field expiry"
+        value = as_text(HASH, sibling)
+        content_type = ""
+        expiry_ms = time_in(sibling)
     elif content_type in _MAP_ROLES:
         state, kind = _MAP_ROLES[content_type]
-        value, content_type = as_text(kind, sibling), ""
+        value = as_text(kind, sibling)
+        content_type = ""
     return {
         "value": value,
         "state": state,

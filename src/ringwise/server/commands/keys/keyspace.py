@@ -43,13 +43,15 @@ COUNT_AT_PAGES = 1, 100, 1_000  # DBSIZE asks again, since the owners may only h
 
 def scan(call: Call, cursor: int, options: ScanOptions, slots: int) -> Value:
     """Returns the next cursor, and a page of the keys in `slots`, which has a bit for each slot."""
-    now, walk = call.node.now, Walk(call, cursor, pattern=options.match)
+    now = call.node.now
+    walk = Walk(call, cursor, pattern=options.match)
     count = asked = min(options.count, PAGE_NAMES_MAX)
     found: list[Value] = []
     alive = names = 0  # `alive` includes keys of other types: as in Redis, the client asks again for more
     end_ms = now.now_ms + SCAN_MS
     while page := _page_in(slots, walk, asked, not options.type):
-        alive, names = alive + len(page.found), names + asked
+        alive = alive + len(page.found)
+        names = names + asked
         found += [
             key
             for key, record in page.found
@@ -86,9 +88,13 @@ def keys(call: Call, pattern: bytes) -> Value:
 def dbsize(call: Call) -> Value:
     """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
     count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
-    node, walk, count, pages = call.node, Walk(call), 0, 0
+    node = call.node
+    walk = Walk(call)
+    count = 0
+    pages = 0
     while page := walk.page():
-        count, pages = count + len(page.found), pages + 1
+        count = count + len(page.found)
+        pages += 1
         if pages in COUNT_AT_PAGES and not walk.is_over:
             counts: Counts | None = wait(partial(node.key_counts.count, node.bucket, call.level))
             if counts is not None and (counts.keys > READ_KEYS_MAX or counts.records > READ_RECORDS_MAX):
@@ -117,7 +123,8 @@ def keys_in_slot(call: Call, *_words: bytes) -> Value:
     """CLUSTER GETKEYSINSLOT: names of keys of a slot in the whole cluster, from any node."""
     if (most := integer_of(call.arguments[3])) < 0:
         raise CommandError("ERR Invalid number of keys")
-    matching, (slot, walk) = list[Value](), _slot(call)
+    matching = list[Value]()
+    (slot, walk) = _slot(call)
     while page := walk.page():
         matching.extend(key for key, _ in page.found if slot_of(key) == slot)
         if len(matching) >= most:
@@ -127,7 +134,8 @@ def keys_in_slot(call: Call, *_words: bytes) -> Value:
 
 @planned
 def count_keys_in_slot(call: Call, *_words: bytes) -> Value:
-    count, (slot, walk) = 0, _slot(call)
+    count = 0
+    (slot, walk) = _slot(call)
     while page := walk.page():
         count += sum(slot_of(key) == slot for key, _ in page.found)
     return count

@@ -32,7 +32,8 @@ def dbsize(call: Call) -> Value:
 
 def _scanned_slots(call: Call) -> int:
     """Returns the slots that the client may expect from this node. In doubt, these are all: a scan must not miss a key."""
-    client, node = call.client, call.node
+    client = call.client
+    node = call.node
     if not client.profile.on_cluster_port or _may_be_python_client(call):
         return EVERY_SLOT
     cluster = client.clients.map_of(node)

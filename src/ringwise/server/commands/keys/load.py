@@ -45,7 +45,8 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
     if kind.lower() == b"string":
         view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
     else:
-        expiry_ms, (role, values) = integer_of(head, least=0), _collection(kind.lower(), words)
+        expiry_ms = integer_of(head, least=0)
+        (role, values) = _collection(kind.lower(), words)
         view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role.encode(), *values)
     return DONE
 
@@ -60,7 +61,8 @@ def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -
     expected = _expected(view, key, context)
     view.exclude(source, lasts=True)
     view.fetch([source])
-    record, shown = view.read(source), view.visible(source)
+    record = view.read(source)
+    shown = view.visible(source)
     if shown is None or versions.is_plain(shown) or source == key:
         raise CommandError("ERR the source must be another key, with a collection")
     if expiry.lower() != b"string":
@@ -85,7 +87,8 @@ def _place_collection(
         if staged is not None:
             view.ask(key, load_staged, expected, staged.actor, expiry_ms)
             return
-    role, values = shown.content_type.encode(), _values(view, record, shown)
+    role = shown.content_type.encode()
+    values = _values(view, record, shown)
     view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
 
 

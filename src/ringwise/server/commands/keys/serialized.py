@@ -70,7 +70,8 @@ def dump(view: View, key: Key) -> Value:
     if (shown := view.visible(key)) is None:
         return None
     check_shown(view.bucket, view.read(key), view.wall_ms)
-    kind, payload = "string" if shown.content_type == hyperloglog.ESTIMATE else type_of(shown), BytesIO()
+    kind = "string" if shown.content_type == hyperloglog.ESTIMATE else type_of(shown)
+    payload = BytesIO()
     try:
         code, pieces = values.encode_value(kind, partial(_members, view, key, kind), _DIALECT, _Table)
     except RdbError as error:
@@ -153,7 +154,8 @@ def decode_payload(view: View, payload: bytes) -> tuple[str, list[bytes]]:
         _check_size(0, reader.inflated_bytes)
         pause()
 
-    end, value_bytes_max = len(payload) - _VERSION_BYTES - CHECKSUM_BYTES, view.node.config.value_bytes_max
+    end = len(payload) - _VERSION_BYTES - CHECKSUM_BYTES
+    value_bytes_max = view.node.config.value_bytes_max
     reader = Reader(BytesIO(payload), end, _version_of(payload, end), value_bytes_max, between_parts)
     if (code := reader.byte()) == foreign.KEY_METADATA:
         foreign.skip_key_metadata(reader)
@@ -205,7 +207,8 @@ def _words(kind: str, members: Iterable[Member], wall_ms: int) -> list[bytes]:
     if kind in ("string", "list"):
         return [word for (word,), _ in members]
     words: list[bytes] = []
-    names, expiries = set(), []
+    names = set()
+    expiries = []
     for own, expiry_ms in members:
         name = own[0][stream_rows.NAME] if kind == "stream" else own[0]
         require(name not in names, "a member comes twice")

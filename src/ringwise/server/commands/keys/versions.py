@@ -38,7 +38,8 @@ from ringwise.wire.replies import Value
 
 @read
 def rw_get(view: View, key: Key) -> Value:
-    record, bucket = view.read(key), view.bucket
+    record = view.read(key)
+    bucket = view.bucket
     show = partial(shown_versions, bucket, record, view.wall_ms)
     is_long = is_long_to_show(record) and check_shown(bucket, record, view.wall_ms)
     siblings = [_sibling(each, view.now_ms) for each in (beside_the_loop(show) if is_long else show())]
@@ -142,7 +143,8 @@ def _outcome(view: View, key: Key, record: bytes, context: Context | None = None
     It has a context only if there are no siblings. The context would cover siblings that the client has not seen, and its next
     put would silently replace them.
     """
-    count, newest = len(outlined_versions(view.bucket, record, view.wall_ms)), versions.newest(record)
+    count = len(outlined_versions(view.bucket, record, view.wall_ms))
+    newest = versions.newest(record)
     return {
         "version": version_name(newest) if newest is not None else None,
         "siblings": count,

@@ -161,7 +161,8 @@ def xautoclaim(
 ) -> Value:
     """With a great COUNT, it may return early, and the client goes on at the cursor."""
     stream, group = with_group(view, key, name)
-    claim, count = Claim(consumer, idle_ms, view.now_ms, not options.justid), min(options.count, CLAIMED_MAX)
+    claim = Claim(consumer, idle_ms, view.now_ms, not options.justid)
+    count = min(options.count, CLAIMED_MAX)
     following, claimed, deleted = view.apply(
         key, groups.group_claim_idle, _bytes_max(view), stream, group, claim, start, count
     )

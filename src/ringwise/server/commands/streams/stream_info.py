@@ -58,13 +58,15 @@ def _wanted(_view: View, words: list[bytes]) -> _Wanted | None:
     idle_ms, words = (integer_of(words[1]), words[2:]) if words[0].upper() == b"IDLE" else (0, words)
     if len(words) < 3:
         raise CommandError(SYNTAX)
-    most, consumer = max(0, integer_of(words[2])), words[3] if words[3:] else None
+    most = max(0, integer_of(words[2]))
+    consumer = words[3] if words[3:] else None
     return _Wanted(idle_ms, most, start_in(words[0]), end_in(words[1]), consumer)
 
 
 @read
 def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None, Rest(_wanted)]) -> Value:
-    stream, section = with_group(view, key, name)[0], section_of(rows.PENDING, name)
+    stream = with_group(view, key, name)[0]
+    section = section_of(rows.PENDING, name)
     if wanted:
         values: Iterator[bytes] = map(value_of, stream.pending(name, wanted.low, wanted.high, wanted.consumer))
         if wanted.idle_ms > 0:  # as in Redis, this looks at the entries that it leaves out
@@ -85,7 +87,8 @@ def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None
 
 @read
 def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
-    stream, now_ms = existing(view, key), view.now_ms
+    stream = existing(view, key)
+    now_ms = view.now_ms
     counts = stream.pending_counts(group_of(stream, key, group).name)
     described: Iterator[Described] = (
         {
@@ -133,7 +136,8 @@ def _full_count(view: View, words: list[bytes]) -> int | None:
 
 @read
 def stream_info(view: View, _name: bytes, key: Key, full: Late[Annotated[int | None, Rest(_full_count)]]) -> Value:
-    stream, count = existing(view, key), full.get()
+    stream = existing(view, key)
+    count = full.get()
     head, length, first = Counts.of(stream)
     blocks = -(-length // BLOCK)  # there is no radix tree, but clients expect its figures
     described: Described = {

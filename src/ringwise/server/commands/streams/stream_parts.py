@@ -122,13 +122,15 @@ def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
 
 
 def wrong_options(view: View) -> str:
-    subcommand, name = shown(view.arguments[1][:128]), view.name.upper()
+    subcommand = shown(view.arguments[1][:128])
+    name = view.name.upper()
     return f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {name} HELP."
 
 
 def entry_reply(view: View, value: bytes) -> Encoded:
     """For the value of its row. An entry that was deleted has null in the place of its fields."""
-    text, payload = text_of(value[ENTRY_ID]), value[PAYLOAD]
+    text = text_of(value[ENTRY_ID])
+    payload = value[PAYLOAD]
     fields = hiredis.pack_command(unpack_fields(payload)) if payload else NULL_ARRAY[view.protocol]  # type: ignore[arg-type]  # its stub has one element
     return Encoded(b"*2\r\n$%d\r\n%b\r\n%b" % (len(text), text, fields))
 

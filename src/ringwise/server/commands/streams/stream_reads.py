@@ -67,7 +67,8 @@ class Reading:
 
 
 def _streams(view: View, words: list[bytes]) -> Reading:
-    word, (count, is_odd) = b"".join(words[:1]).upper(), divmod(len(words) - 1, 2)
+    word = b"".join(words[:1]).upper()
+    (count, is_odd) = divmod(len(words) - 1, 2)
     if word == b"NOACK" or (word == b"GROUP" and count):
         raise CommandError(f"ERR The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
     if word != b"STREAMS" or len(words) == 1:
@@ -129,7 +130,8 @@ def _after(view: View, key: bytes, word: bytes) -> Id:
 
 def _read(view: View, options: _ReadOptions, reading: _Streams) -> Value:
     view.fetch_outlines(reading.keys)
-    ids, found = list(reading.ids), []
+    ids = list(reading.ids)
+    found = []
     for key, word in () if ids else zip(reading.keys, reading.words, strict=True):
         ids.append(_after(view, key, word))
     reading.ids = ids
@@ -152,7 +154,9 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
     gets that error, and the entries are pending."""
     if options.group is _NO_GROUP:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
-    keys, group, ids = reading.keys, options.group[0], [NEW]
+    keys = reading.keys
+    group = options.group[0]
+    ids = [NEW]
     if reading.words != [b">"]:  # nothing is delivered unless all keys and ids are right
         view.fetch_outlines(keys)
         ids = []
@@ -173,12 +177,14 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
 
 def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
     """In a step, the entries are pending by now, so no limit may refuse the reply alone."""
-    header, entries = b"*%d\r\n" % len(values), map(partial(entry_reply, view), values)
+    header = b"*%d\r\n" % len(values)
+    entries = map(partial(entry_reply, view), values)
     return Encoded(header + b"".join(paced(entries))) if view.is_atomic else array_reply(header, len(values), entries)
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> None:
-    (group, consumer), bytes_max = options.group, view.collection_bytes_max
+    (group, consumer) = options.group
+    bytes_max = view.collection_bytes_max
     size = 0
     for at in range(0, most := options.count or COUNT_MAX, DELIVERED_AT_ONCE):
         if at and view.is_atomic:
@@ -213,7 +219,8 @@ def _wait(options: _ReadOptions, reading: Reading) -> Wait | None:
         wait.set_ends = set_ends
     else:
         with suppress(CommandError):  # its try reads a `$` among them, or replies with the error
-            reading.ids, wait.is_known = list(map(id_in, reading.words)), True
+            reading.ids = list(map(id_in, reading.words))
+            wait.is_known = True
     return wait
 
 

@@ -45,7 +45,8 @@ class _TrimOptions(Options):
     _conflict = f"{SYNTAX}, MAXLEN and MINID options at the same time are not compatible"
 
     def trim(self, is_needed: bool) -> Trim | None:
-        trim, limit = self.strategy, self.limit
+        trim = self.strategy
+        limit = self.limit
         if trim is None and limit:
             raise CommandError(f"{SYNTAX}, LIMIT cannot be used without specifying a trimming strategy")
         if trim is None and is_needed:
@@ -74,7 +75,8 @@ def _added(
 ) -> tuple[bytes, int, bool, int, int, bytes, Trim | None]:
     # hot path
     ms, sequence = _wanted_id(entry[0]) if entry and entry[0] != b"*" else (ANY, ANY)
-    trim, fields = options.trim(False), entry[1:]
+    trim = options.trim(False)
+    fields = entry[1:]
     if not fields or len(fields) % 2:
         raise CommandError(wrong_arity("xadd"))
     if ms == sequence == 0:
@@ -130,7 +132,8 @@ class _HeadOptions(Options):
 
 @step
 def xsetid(view: View, key: Key, last: EntryId, options: _HeadOptions) -> Value:
-    added, deleted = options.entriesadded, options.maxdeletedid
+    added = options.entriesadded
+    deleted = options.maxdeletedid
     stream = existing(view, key)
     head = stream.head()
     if last < head.deleted:
@@ -139,7 +142,8 @@ def xsetid(view: View, key: Key, last: EntryId, options: _HeadOptions) -> Value:
         raise CommandError("ERR The ID specified in XSETID is smaller than the target stream top item")
     if added is not None and added < stream.length():
         raise CommandError("ERR The entries_added specified in XSETID is smaller than the target stream length")
-    added, deleted = head.added if added is None else added, head.deleted if deleted == LEAST_ID else deleted
+    added = head.added if added is None else added
+    deleted = head.deleted if deleted == LEAST_ID else deleted
     view.apply(key, streams.stream_set_head, stream, head._replace(last=last, added=added, deleted=deleted))
     return DONE
 
@@ -157,7 +161,8 @@ class _RangeOptions(Options):
 def xrange(
     view: View, key: Key, first: bytes, second: bytes, options: Late[_RangeOptions], *, backwards: bool = False
 ) -> Value:
-    low, high = start_in(second if backwards else first), end_in(first if backwards else second)
+    low = start_in(second if backwards else first)
+    high = end_in(first if backwards else second)
     count = options.get().count
     if (stream := stream_of(view, key)) and not count:
         return NULL_ARRAY[view.protocol]

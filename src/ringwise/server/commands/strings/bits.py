@@ -46,11 +46,14 @@ def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int 
 
 def _accesses(view: View, words: Sequence[bytes]) -> list[Access]:
     """The words of BITFIELD are no options, but a program: their order matters."""
-    accesses, overflow, at = [], bits.WRAP, 0
+    accesses = []
+    overflow = bits.WRAP
+    at = 0
     while at < len(words):
         name = words[at].upper()
         action, count = _ACTIONS.get(name, (-1, 1))
-        given, at = words[at + 1 : at + 1 + count], at + 1 + count
+        given = words[at + 1 : at + 1 + count]
+        at = at + 1 + count
         if len(given) < count or (action < 0 and name != b"OVERFLOW"):
             raise CommandError(SYNTAX)
         if action < 0:
@@ -109,7 +112,8 @@ def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]
     """[first [last [BYTE | BIT]]]. Redis checks the unit before `last`."""
     if len(words) > 3:
         raise CommandError(SYNTAX)
-    first, unit = integer_of(words[0]) if words else 0, _unit(view, words[2]) if words[2:] else 8
+    first = integer_of(words[0]) if words else 0
+    unit = _unit(view, words[2]) if words[2:] else 8
     return first, integer_of(words[1]) if words[1:] else None, unit
 
 
@@ -150,7 +154,8 @@ def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value
     values = [view.string(key) or b"" for key in sources]
     size = max(map(len, values))
     if combine is None:  # NOT
-        combine, values = xor, [*values, b"\xff" * size]
+        combine = xor
+        values = [*values, b"\xff" * size]
     if size:
         result = int.from_bytes(values[0], "little")
         for value in values[1:]:

@@ -38,7 +38,8 @@ def _negated(_view: View, key: Key, amount: int) -> tuple[bytes, int]:
     return key, -amount
 
 
-incrby, decrby = step(_add), step(_add, prepare=_negated)
+incrby = step(_add)
+decrby = step(_add, prepare=_negated)
 
 
 @step
@@ -65,7 +66,8 @@ def _overlapping(view: View, key: Key, level: Level) -> Level:
     level = RAISED_QUORUM if level is QUORUM else RAISED_LOCAL_QUORUM if level is LOCAL_QUORUM else level
     topology = view.node.topology
     number = topology.owner_set[view.bucket.slot_of(key)]
-    reads, writes = topology.in_scope(number, level.read_scope), topology.in_scope(number, level.write_scope)
+    reads = topology.in_scope(number, level.read_scope)
+    writes = topology.in_scope(number, level.write_scope)
     if EVERYWHERE not in (level.read_scope, level.write_scope):  # they have to meet in this data centre
         reads = writes = topology.in_scope(number, LOCAL)
     copies = max(len(reads.owners), len(writes.owners))

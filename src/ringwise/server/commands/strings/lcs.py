@@ -55,11 +55,14 @@ def _common_runs(a: bytes, b: bytes) -> list[tuple[int, int, int]]:
     for byte in a:
         equal = row & columns[byte]
         rows.append(row := ((row + equal) | (row - equal)) & rows[0])
-    runs, i, j = [], len(a), len(b)
+    runs = []
+    i = len(a)
+    j = len(b)
     while i and j:
         end = i
         while i and j and a[i - 1] == b[j - 1]:
-            i, j = i - 1, j - 1
+            i -= 1
+            j -= 1
         if i < end:
             runs.append((i, j, end - i))
         elif rows[i] >> (j - 1) & 1:

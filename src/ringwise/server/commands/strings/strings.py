@@ -64,8 +64,10 @@ def _checked(view: View, key: Key, value: Data, options: _SetOptions) -> tuple[b
 )
 def set_(view: View, key: bytes, value: bytes, options: _SetOptions) -> Value:
     expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
-    keeps_expiry, returns_old = options.lifetime is _KEEP_TTL, options.get
-    is_met, old = True, None
+    keeps_expiry = options.lifetime is _KEEP_TTL
+    returns_old = options.get
+    is_met = True
+    old = None
     if options.condition:
         is_met, old = view.apply(
             key, conditions.set_if, *options.condition, value, expiry_ms, keeps_expiry, returns_old

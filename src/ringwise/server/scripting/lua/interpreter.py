@@ -108,16 +108,21 @@ class Interpreter:
         """
         # hot path
         assert not self.is_in_use, "a script runs no script"
-        self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
+        self._bytes_max = self._lua.get_memory_used() + MEMORY_BYTES_MAX
+        self._held_bytes = 0
         self._passed_bytes = MEMORY_BYTES_MAX // COPIES
         if (size := len(text) + sum(map(len, arguments))) > self._passed_bytes:
             self._make_room(size)
         if text != self._text:
             self._text = text
             self._digest = _remembered_digest(text) if len(text) <= _HASHED_ONCE_BYTES_MAX else digest_of(text)
-        self._arguments, self._call, self._check, self._raised = arguments, call, check, None
+        self._arguments = arguments
+        self._call = call
+        self._check = check
+        self._raised = None
         time_ms_max = time_ms_max or TIME_MS_MAX
-        self._began_s, self._time_ms_max = thread_time(), time_ms_max
+        self._began_s = thread_time()
+        self._time_ms_max = time_ms_max
         self.ticker.start()
         self.is_in_use, watchers = True, getattr(fiber := current(), "watchers", ())
         fiber.watchers = (*watchers, self._stop_clock)
@@ -131,12 +136,17 @@ class Interpreter:
                 self._collect()
         finally:
             self.ticker.stop()
-            self.is_in_use, self.idle_checks = False, 0
+            self.is_in_use = False
+            self.idle_checks = 0
             fiber.watchers = watchers
-            self._arguments, self._call, self._check, self._line = (), None, None, []
+            self._arguments = ()
+            self._call = None
+            self._check = None
+            self._line = []
         if reply is not None:
             return reply
-        raised, self._raised = self._raised, None
+        raised = self._raised
+        self._raised = None
         try:
             raise raised or ScriptLimit(limit, time_ms_max)
         finally:
@@ -163,7 +173,8 @@ class Interpreter:
 
     def hold(self, size: int) -> None:
         """For `call`: the caller keeps so many bytes for the script, which count towards its memory. Raises ScriptLimit."""
-        self._bytes_max, self._held_bytes = self._bytes_max + self._held_bytes - size, size
+        self._bytes_max = self._bytes_max + self._held_bytes - size
+        self._held_bytes = size
         if self._lua.get_memory_used() > self._bytes_max:
             raise ScriptLimit(b"memory")
 
@@ -255,7 +266,8 @@ class Interpreter:
         self._lua.set_max_memory(0)
         try:
             assert self._call is not None
-            whole, self._line = [*self._line, *line], []
+            whole = [*self._line, *line]
+            self._line = []
             reply = self._call(whole, protocol)
             if len(reply) > self._passed_bytes:
                 self._make_room(len(reply))
@@ -270,7 +282,8 @@ class Interpreter:
 
     def _joined(self, separator: bytes) -> bytes:
         self._lua.set_max_memory(0)
-        parts, self._line = self._line, []
+        parts = self._line
+        self._line = []
         return separator.join(parts)
 
     def _has_room(self, size: int) -> bool:

@@ -27,7 +27,8 @@ DIGITS_MAX = 1024 * 1024  # of a number, which cannot be read in pieces
 
 _SPACE = re.compile(rb"[ \t\r\n]*")
 _ESCAPE = rb'\\["\\/bfnrt]|\\u(?i:d[89ab][0-9a-f]{2})\\u(?i:d[c-f][0-9a-f]{2})|\\u(?i:(?!d[89a-f])[0-9a-f]{4})'
-_CHARACTERS, _ESCAPES = re.compile(rb'(?:[^"\\\0]+|%b)*' % _ESCAPE), re.compile(rb"(?:%b)+" % _ESCAPE)
+_CHARACTERS = re.compile(rb'(?:[^"\\\0]+|%b)*' % _ESCAPE)
+_ESCAPES = re.compile(rb"(?:%b)+" % _ESCAPE)
 _INVALID_NUMBER = re.compile(rb"\+|-?(?:0[0-9x]|inf|nan)", re.IGNORECASE)  # in JSON, but not to C's strtod
 _NUMBER = re.compile(
     rb"[+-]?(?:(?P<hex>0x(?=\.?[0-9a-f])[0-9a-f]*\.?[0-9a-f]*(?:p[+-]?\d+)?)|(?=\.?\d)\d*\.?\d*(?:e[+-]?\d+)?|inf(?:inity)?|nan)",
@@ -52,7 +53,9 @@ class JsonReader:
     """Lua CJSON 2.1 takes any bytes in a string, and the numbers of C."""
 
     def __init__(self, text: bytes, depth_max: int, takes_invalid_numbers: bool) -> None:
-        self._text, self._depth_max, self._takes_invalid_numbers = text, depth_max, takes_invalid_numbers
+        self._text = text
+        self._depth_max = depth_max
+        self._takes_invalid_numbers = takes_invalid_numbers
         self._first = self._at = 0  # the positions of the present token, and after it
         self._kind = ""  # of that token, or what is wrong with it
         self._value: Tokens = ()
@@ -99,23 +102,28 @@ class JsonReader:
             raise Mistake(f"Expected {what} but found {self._kind} at character {self._first + 1}")
 
     def _next(self) -> Iterator[Tokens]:
-        text, began = self._text, self._at
+        text = self._text
+        began = self._at
         at = self._first = _end_of(_SPACE, text, began, len(text))
-        mark, self._value = text[at : at + 1], ()
+        mark = text[at : at + 1]
+        self._value = ()
         if mark in _MARKS:
-            self._kind, self._at = _MARKS[mark], at + 1
+            self._kind = _MARKS[mark]
+            self._at = at + 1
         elif mark == b'"':
             self._kind = yield from self._string(at + 1)
         elif mark in b"-0123456789" or (self._takes_invalid_numbers and _INVALID_NUMBER.match(text, at)):
             self._kind = self._number(at)
         else:
             word = text[at : at + (5 if mark == b"f" else 4)]
-            (self._kind, self._value), self._at = _WORDS.get(word, ("invalid token", ())), at + len(word)
+            (self._kind, self._value) = _WORDS.get(word, ("invalid token", ()))
+            self._at = at + len(word)
         if self._at // PIECE_BYTES != began // PIECE_BYTES:
             yield ()
 
     def _string(self, at: int) -> Generator[Tokens, None, str]:
-        text, pieces = self._text, []
+        text = self._text
+        pieces = []
         while True:
             end = _end_of(_CHARACTERS, text, at, at + PIECE_BYTES)
             piece = text[at:end]
@@ -139,7 +147,8 @@ class JsonReader:
             number = float.fromhex(found[0].decode()) if found["hex"] else float(found[0])
         except OverflowError:
             number = -inf if found[0].startswith(b"-") else inf
-        self._at, self._value = found.end(), (number,)
+        self._at = found.end()
+        self._value = (number,)
         return "T_NUMBER"
 
 

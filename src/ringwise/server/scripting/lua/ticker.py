@@ -19,7 +19,8 @@ TICK_S = 0.01
 _AT_CALLS_AND_INSTRUCTIONS = 1 | 8  # LUA_MASKCALL | LUA_MASKCOUNT
 
 _library = ctypes.PyDLL(lua51.__file__)
-_library.lua_gethook.argtypes, _library.lua_gethook.restype = [ctypes.c_void_p], ctypes.c_void_p
+_library.lua_gethook.argtypes = [ctypes.c_void_p]
+_library.lua_gethook.restype = ctypes.c_void_p
 _library.lua_sethook.argtypes = [ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int]
 
 
@@ -48,7 +49,8 @@ class Ticker:
     """Turns the hook of one interpreter on and off."""
 
     def __init__(self) -> None:
-        self._running, self._wanted = _clock().running, _clock().wanted
+        self._running = _clock().running
+        self._wanted = _clock().wanted
         self._threads: dict[int, int] = {}  # addresses, by depth (coroutines.lua)
         self._hook = 0  # its address
         self._lock = threading.Lock()  # held while they are used, since Lua may be about to free them

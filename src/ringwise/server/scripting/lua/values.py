@@ -32,7 +32,8 @@ from ringwise.server.scripting.lua.readers import (
 
 BATCH_TOKENS = 1000
 # What msgspec makes of so much JSON has at most about as many bytes as a script may use. A bracket weighs as three commas.
-JSON_BYTES_MAX, JSON_COMMAS_MAX = 2 * 1024 * 1024, 300_000
+JSON_BYTES_MAX = 2 * 1024 * 1024
+JSON_COMMAS_MAX = 300_000
 MSGPACK_BYTES_MAX = (
     16 * 1024
 )  # its keys can be arrays with equal hashes, whose time grows with the square of their number
