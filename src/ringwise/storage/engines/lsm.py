@@ -119,6 +119,9 @@ _Span = tuple[bytes, bytes]  # the first and the last key of a file
 class LsmEngine:
     """A RocksDB in a directory of its own."""
 
+    # `get_now` uses these. An engine has more attributes than Python finds quickly without slots.
+    __slots__ = ("__dict__", "_db", "_page_cache", "damage")
+
     def __init__(
         self,
         path: str | os.PathLike[str],
