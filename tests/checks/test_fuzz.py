@@ -34,6 +34,7 @@ NOT_FUZZED = {
     "core/transactions/recovery.py": "has one typed decoder, for the reply that a step has packed",
     "core/transactions/listings.py": "has one typed decoder, for a reply in a frame with a checksum",
     "storage/pages/free_list.py": "has one typed decoder, for a row whose checksum RocksDB has checked",
+    "storage/memtable/dropped_rows.py": "has one typed decoder, for a row whose checksum the engine has checked",
     "cli/undo.py": "has one typed decoder, for a reply that a node has made",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",
