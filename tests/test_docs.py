@@ -11,6 +11,8 @@ from scripts.generate_reference import cli_page
 ROOT = Path(__file__).parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 PAGES = [*sorted(ROOT.glob("*.md")), ROOT / "examples" / "README.md", ROOT / "tests" / "traps.md", *MANUAL]
+RULE_INDEX = ROOT / "docs" / "internals" / "protocol.md"
+RULE_PAGES = sorted((ROOT / "docs" / "internals" / "protocol").glob("*.md"))
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 # The target of links such as [V5], which stands once on a page.
 TARGET = re.compile(r"^\[\w+\]: (?!https?:)([^#\s]*)(?:#(\S+))?$", re.MULTILINE)
@@ -35,8 +37,9 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors_of(target), f"{file}#{anchor}"
 
 
-def test_each_rule_in_brackets_is_a_link() -> None:
-    text = (ROOT / "docs" / "internals" / "protocol.md").read_text()
+@pytest.mark.parametrize("page", [RULE_INDEX, *RULE_PAGES], ids=lambda page: page.name)
+def test_each_rule_in_brackets_is_a_link(page: Path) -> None:
+    text = page.read_text()
     assert set(re.findall(r"\[([A-Z]\d+)\](?![(:])", text)) == set(re.findall(r"^\[(\w+)\]:", text, re.MULTILINE))
 
 
@@ -48,7 +51,15 @@ def test_files_are_there(page: Path) -> None:
 
 def test_the_readme_lists_every_page() -> None:
     listed = {ROOT / file for file, _ in LINK.findall((ROOT / "README.md").read_text())}
-    assert set(MANUAL) - listed == {ROOT / "docs" / "README.md"}
+    assert set(MANUAL) - set(RULE_PAGES) - listed == {ROOT / "docs" / "README.md"}
+
+
+def test_the_index_of_the_protocol_lists_every_page_and_rule() -> None:
+    index = RULE_INDEX.read_text()
+    for page in RULE_PAGES:
+        assert f"(protocol/{page.name})" in index
+        for rule in re.findall(r"^## ([A-Z]\d+) ", page.read_text(), re.MULTILINE):
+            assert f"\n[{rule}]: protocol/{page.name}#{rule.lower()}-" in index
 
 
 def test_the_code_names_only_pages_that_are_there() -> None:

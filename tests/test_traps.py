@@ -59,11 +59,8 @@ def test_each_trap_names_tests_that_are_there(row: list[str]) -> None:
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0].strip("| ")[:40])
 def test_rules_and_files_are_there(row: list[str]) -> None:
-    protocol = (ROOT / "docs" / "internals" / "protocol.md").read_text()
-    headings = re.findall(r"^### (\w+) ", protocol, re.MULTILINE)
-    for rules in re.findall(r"\[([^]]+)\]\(\.\./docs/internals/protocol\.md\)", row[1]):
-        for rule in rules.split(", "):
-            assert rule in headings, rule
+    for rule, page in re.findall(r"\[([^]]+)\]\(\.\./(docs/internals/protocol[^)#]*)", row[1]):
+        assert f"\n## {rule} " in (ROOT / page).read_text(), rule
     files = re.findall(r"`([\w/]+\.py)`", row[1])
     assert files
     for file in files:
