@@ -149,11 +149,7 @@ def hold_flushed_rows(cluster, is_on):
 
 
 def keep_a_hint(cluster, is_on):
-    if is_on:
-        cluster.cut(cluster.c, cluster.b)
-        cluster.c.hints.keep(cluster.b.id, [LIVE.row_key(b"{k}other")], True)
-    else:
-        cluster.heal()
+    cluster.c.hints.row_keys = lambda: [LIVE.row_key(b"{k}other")] * is_on
 
 
 def keep_a_late_write(cluster, is_on):
@@ -190,6 +186,15 @@ def test_only_a_hold_postpones_the_drop_for_long(obstacle, dropped_slots):
     cluster.wait(1_500)
     obstacle(cluster, False)
     assert cluster.ends_with(dropped_slots)
+
+
+def test_a_slot_with_a_hint_for_a_member_that_is_down_goes_key_by_key_at_once(monkeypatch):
+    monkeypatch.setattr(surplus_copies, "POSTPONE_MS", 1e9)
+    cluster = Handover()
+    cluster.cut(cluster.c, cluster.b)
+    cluster.c.hints.keep(cluster.b.id, [ROW], True)
+    cluster.until(lambda: cluster.c.surplus_copies.is_quiescent)
+    assert cluster.has_copy and not cluster.c.surplus_copies.dropped_slots
 
 
 def test_the_drop_waits_for_requests_that_are_under_way(monkeypatch):

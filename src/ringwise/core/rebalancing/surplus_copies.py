@@ -128,6 +128,8 @@ class SurplusCopies(CopySearch):
             waiting = self._drop_some(waiting)
             if dropped != self.dropped_slots or self._are_drops_held():
                 deadline_ms = self._now.now_ms + POSTPONE_MS
+            elif not all(map(self._peers.is_up, self._hints.waiting_for())):
+                return  # The hints for a member that is down will not leave soon, and collection waits for this job (V8).
             if waiting:
                 self._job.sleep(RETRY_MS)
 
