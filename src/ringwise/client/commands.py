@@ -1,6 +1,6 @@
-"""Requests to bytes, replies to results.
+"""Builds the bytes of requests, and turns replies into results.
 
-No handshake is sent, so replies are in RESP2.
+The client sends no HELLO, so replies are in RESP2.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ class Command(Generic[T]):
     idempotent: bool = False  # a write that counts once however often it is sent
 
     def outcome(self, reply: object) -> T | errors.RingwiseError:
-        """The result of the call, or the error that an error reply means."""
+        """Returns the result that a reply stands for. For an error reply, it returns the matching exception without raising
+        it.
+        """
         if isinstance(reply, hiredis.ReplyError):
             return errors.of_reply(str(reply), write=self.write)
         return self.read(reply)
@@ -55,15 +57,20 @@ def as_bytes(text: Text, what: str) -> bytes:
 
 
 def checked_timeout(seconds: float) -> float:
-    """Negative seconds are allowed, since callers pass on the rest of their own time. Raises TypeError or ValueError."""
+    """Returns `seconds` if it is a valid timeout, and raises TypeError or ValueError otherwise.
+
+    Negative seconds are allowed, since callers pass on the rest of their own time.
+    """
     _check_number(seconds, "timeout")
-    if not -TIMEOUT_S_MAX <= seconds <= TIMEOUT_S_MAX:  # neither are nan and infinity
+    if not -TIMEOUT_S_MAX <= seconds <= TIMEOUT_S_MAX:  # this refuses nan and infinity too
         raise ValueError(f"timeout is a number of seconds, at most {TIMEOUT_S_MAX}, not {seconds}")
     return seconds
 
 
 def checked_count(count: int, what: str, least: int, most: int = COUNT_MAX) -> int:
-    """The count as an int; raises TypeError or ValueError, in which `what` names it."""
+    """Returns `count` as an int if it lies from `least` to `most`. Otherwise it raises TypeError or ValueError, whose message
+    calls the argument `what`.
+    """
     try:
         number = operator.index(count)
     except TypeError:
@@ -85,7 +92,9 @@ def _check_number(value: float, what: str) -> None:
 
 
 def milliseconds(ttl: float) -> bytes:
-    """A time to live as Redis wants it; raises TypeError or ValueError."""
+    """Converts a time to live in seconds into the milliseconds of a PX option, at least 1. Raises TypeError or ValueError if
+    `ttl` is invalid.
+    """
     _check_number(ttl, "ttl")
     if not 0 < ttl <= TTL_S_MAX:
         raise ValueError(f"ttl is a number of seconds above 0 and at most {TTL_S_MAX}, not {ttl}; None: for ever")
@@ -100,6 +109,9 @@ def request(
     *,
     idempotent: bool = False,
 ) -> Command[T]:
+    """Builds a command from its arguments, with the prefix RW.AT if a consistency level is given. `read` turns its reply into
+    the result.
+    """
     if level is not None:
         arguments = (b"RW.AT", _text(level, "level"), *arguments)
     return Command(pack(arguments), write, read, idempotent)
@@ -141,14 +153,16 @@ def put(
 
 
 def create(key: Text, value: Text, ttl: float | None) -> Command[bool]:
-    """Whether the key did not exist, and has the value now."""
+    """Builds a SET NX. Its result is True if the key did not exist, and has the value now."""
     expiry = () if ttl is None else (b"PX", milliseconds(ttl))
     arguments = (b"SET", as_bytes(key, "key"), as_bytes(value, "value"), b"NX", *expiry)
     return request(arguments, None, True, lambda reply: reply is not None)
 
 
 def merge(key: Text, value: bytes, level: str | None, seen: Reply) -> Command[Written]:
-    """A put that replaces all siblings of a read. It keeps the time to live, content type and flags of the newest."""
+    """Builds a put that replaces all siblings of the read `seen`. It keeps the time to live, content type and flags of the
+    newest sibling.
+    """
     ttl = None if seen.ttl is None else max(0.001, seen.ttl)
     return put(key, value, level, ttl=ttl, context=seen.context, content_type=seen.content_type, flags=seen.flags)
 
@@ -172,7 +186,7 @@ def auth(username: str, password: str) -> Command[None]:
 
 
 def select(bucket: str | int) -> Command[None]:
-    """Selects the bucket of a connection."""
+    """Builds the SELECT that chooses the bucket of a connection. Raises TypeError unless the bucket is a name or a number."""
     if isinstance(bucket, bool) or not isinstance(bucket, str | int):
         raise TypeError(f"a bucket is a name or a number, not {type(bucket).__name__}")
     return request((b"SELECT", str(bucket).encode()), None, False, lambda _: None)
@@ -187,17 +201,17 @@ def datacenters() -> Command[list[list[str]]]:
 
 
 def glob_escaped(literal: bytes) -> bytes:
-    """A pattern that matches just these bytes."""
+    """Returns a glob pattern that matches exactly the bytes of `literal`."""
     return _SPECIAL.sub(rb"\\\g<0>", literal)
 
 
 def mapping(reply: list[Any]) -> dict[Any, Any]:
-    """A map, of which RESP2 makes a list of keys and values in turn."""
+    """Turns a RESP2 map, which is a flat list of keys and values in turn, into a dict."""
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def read_reply(reply: list[Any]) -> Reply | None:
-    """The reply to RW.GET, with the newest sibling first; None where the key does not exist."""
+    """Parses the reply to RW.GET, which has the newest sibling first. Returns None if the key does not exist."""
     fields = mapping(reply)
     siblings = tuple(map(_sibling, fields[b"siblings"]))
     if not siblings:

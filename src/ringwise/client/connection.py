@@ -1,7 +1,7 @@
-"""What is known of a connection, whichever way its bytes travel. Pure.
+"""The state of a connection that the threaded and the asyncio client share. It does no I/O.
 
 A connection serves one call at a time. Whatever ends a call before its last reply (a timeout, a cancellation, an exception)
-leaves the connection unusable, and the pool closes it: a reply can only ever reach the call that waits for it.
+leaves the connection unusable, and the pool closes it. So a reply can only ever reach the call that waits for it.
 """
 
 from __future__ import annotations
@@ -12,25 +12,33 @@ import hiredis
 
 
 class ConnectionState:
-    """`usable` is False from a request's first byte until its last reply, and for ever once the connection is closed."""
+    """Parses and counts the replies that a connection receives.
+
+    `usable` is False from a request's first byte until its last reply, and for ever once the connection is closed.
+    """
 
     def __init__(self) -> None:
         self.usable = True
         self.greeted = False  # the node knows the password and the bucket
-        self.sent = False  # some bytes of the last requests
-        self.replies: list[Any] = []  # to the last requests
+        self.sent = False  # bytes of the last requests may have reached the node
+        self.replies: list[Any] = []  # the replies to the last requests, as far as they have arrived
         self._expected = 0
         self._reader = hiredis.Reader()
 
     def _begin(self, expected: int) -> None:
-        """Requests are about to be sent, with so many replies."""
+        """Notes that `expected` requests are about to be sent. The connection is unusable until all their replies have
+        arrived.
+        """
         self.usable = False
         self.sent = True
         self.replies = []
         self._expected = expected
 
     def _feed(self, data: bytes) -> bool:
-        """Reads replies; True with the last one. Raises HiredisError, or ConnectionAbortedError for more than was asked for."""
+        """Parses received bytes into `replies`, and returns whether all expected replies have arrived.
+
+        Raises HiredisError for invalid bytes, and ConnectionAbortedError if more arrives than was asked for.
+        """
         replies = self.replies
         reader = self._reader
         reader.feed(data)

@@ -123,13 +123,15 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
 
 
 def of_reply(line: str, *, write: bool) -> RingwiseError:
-    """The error that an error reply means. After a code that this client does not know, a write may have been applied."""
+    """Returns the exception for an error reply, by its first word. An unknown code in reply to a write gives UnknownOutcome,
+    since the write may have been applied.
+    """
     unknown = UnknownOutcome if write else RingwiseError
     return _BY_CODE.get(line.partition(" ")[0], unknown)(line)
 
 
 def not_applied(error: BaseException) -> bool:
-    """Whether it is certain that nothing was written."""
+    """Returns whether the error proves that nothing was written."""
     if isinstance(error, UnknownOutcome):
         return False
     return isinstance(error, (Refused, ConnectionFailed, TimedOut))
@@ -137,7 +139,11 @@ def not_applied(error: BaseException) -> bool:
 
 @contextmanager
 def after_write(what: str) -> Iterator[None]:
-    """For the later steps of a call that may have written: their errors must not say that nothing was. "": it has not."""
+    """Turns an error of the block that says "nothing was written" into UnknownOutcome, or into WriteTimedOut after a timeout.
+
+    It wraps the later requests of a call that may have written already. `what` describes that earlier write for the message.
+    If `what` is empty, there was no such write, and errors pass unchanged.
+    """
     try:
         yield
     except RingwiseError as error:
@@ -148,5 +154,5 @@ def after_write(what: str) -> Iterator[None]:
 
 
 def elsewhere_may_help(error: RingwiseError) -> bool:
-    """Whether another node may accept what this one refused."""
+    """Returns whether another node may accept a request that was refused with this error."""
     return isinstance(error, (QuorumNotReached, Overloaded, NotReady))

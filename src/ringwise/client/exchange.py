@@ -10,7 +10,7 @@
 
 Rules
 * A read that fails is sent to another node.
-* A write is, where it certainly was not applied: it was never sent, or it was refused.
+* A write is sent to another node if it certainly was not applied: it was never sent, or it was refused.
 * A write that was sent and not answered may have been applied. It is not sent again, unless it counts once however often it is
   sent (`Command.idempotent`). If that is not answered in time either, its outcome remains unknown.
 * Each node is asked once a round, for at most `ROUNDS` rounds with a pause between them, within the deadline.
@@ -34,6 +34,10 @@ SILENT_S = 0.5
 
 
 class Exchange(Generic[T]):
+    """The commands of one call, with their outcomes so far. It decides which node is asked next, and which commands are sent
+    again.
+    """
+
     def __init__(self, commands: Sequence[Command[T]], routing: Routing, deadline: float) -> None:
         self.pending = list(range(len(commands)))
         self.outcomes: list[T | RingwiseError] = [RingwiseError("not asked")] * len(commands)
@@ -49,7 +53,10 @@ class Exchange(Generic[T]):
         self._begun = 0.0
 
     def begin(self, now: float) -> float:
-        """Chooses the node to ask, and returns the seconds to wait before. Where no attempt is left, nothing stays pending."""
+        """Chooses the node for the next attempt, and returns the seconds to wait before that attempt.
+
+        If no attempt is left, each pending command gets its last error as its outcome, and `pending` becomes empty.
+        """
         pause = 0.0
         address = self._routing.pick(now, self._tried, self._spread)
         if address is None:
@@ -73,7 +80,9 @@ class Exchange(Generic[T]):
 
     @property
     def connect_deadline(self) -> float:
-        """Connecting is safe to try elsewhere, so no node gets more than half of the time for it."""
+        """Returns the time by which the connection must be open: after half of the call's remaining time, so that another
+        node can still be tried.
+        """
         return self._begun + (self._deadline - self._begun) / 2
 
     def payload(self) -> bytes:
@@ -82,12 +91,17 @@ class Exchange(Generic[T]):
         return b"".join([self._commands[index].wire for index in self.pending])
 
     def answered(self, replies: Sequence[Any]) -> None:
-        """Every pending command has its reply. Those that another node may accept remain pending."""
+        """Records the replies to all pending commands. A command stays pending if it failed and another attempt may succeed."""
         self._routing.answered(self.address, self._spread)
         self.pending = self._apply_replies(replies)
 
     def lost(self, replies: Sequence[Any], cause: BaseException, now: float, *, sent: bool) -> None:
-        """The connection failed, or could not be made, after these replies. `sent`: whether any byte of the commands was."""
+        """Records that the connection failed, timed out or could not be opened, after the first pending commands got
+        `replies`.
+
+        `sent` says whether any byte of the commands was sent. The unanswered commands stay pending, except for a write that
+        was sent and is not idempotent, whose outcome is unknown.
+        """
         timed_out = isinstance(cause, TimeoutError)
         if not timed_out or now - self._begun >= SILENT_S:
             self._routing.failed(self.address, now)
@@ -113,13 +127,19 @@ class Exchange(Generic[T]):
         self.pending = again
 
     def unsent(self, error: RingwiseError) -> None:
-        """Nothing can be sent: an outcome like any other, since batches before this one may have been applied."""
+        """Ends all pending commands, because they cannot be sent to any node. Each gets its earlier error, or else `error`,
+        as its outcome.
+
+        The error is not raised, since earlier batches of the call may have been applied.
+        """
         for index in self.pending:
             self.outcomes[index] = self._last.get(index, error)
         self.pending = []
 
     def _apply_replies(self, replies: Sequence[Any]) -> list[int]:
-        """Records the outcomes of the first pending commands, and returns those that another node is to be asked."""
+        """Records the outcomes of the first pending commands, one for each reply. Returns the indexes of the commands that
+        are to be sent again.
+        """
         again: list[int] = []
         for index, reply in zip(self.pending, replies, strict=False):
             command = self._commands[index]

@@ -26,9 +26,12 @@ class StoredKey(bytes):
 
 
 def stored_key(key: Text) -> bytes:
-    """The name under which a client with `hash_keys=True` stores this key. Raises TypeError unless it is bytes or str."""
+    """Returns the name under which a client with `hash_keys=True` stores this key: a short key itself, or else its digest.
+
+    Raises TypeError unless the key is bytes or str.
+    """
     key = as_bytes(key, "key")
-    # A short key that begins with the mark is hashed too, or it could pose as the digest of another key.
+    # A short key that begins with 0xFF is hashed too, or it could pose as the digest of another key.
     if isinstance(key, StoredKey) or (len(key) <= SHORT_BYTES_MAX and not key.startswith(MARK)):
         return key
     tag, closed, _ = key.partition(b"{")[2].partition(b"}")

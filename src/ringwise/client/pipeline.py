@@ -17,7 +17,7 @@ K = TypeVar("K")
 # its replies are short.
 BATCH_COMMANDS = 128
 BATCH_BYTES = 256 * 1024
-MERGES_MAX = 8  # of one read; a key that is still in conflict then is written all the time
+MERGES_MAX = 8  # merges in one `get`; a key that still has siblings after so many is written all the time
 
 
 def batches(commands: Sequence[Command[T]]) -> Iterator[list[Command[T]]]:
@@ -35,7 +35,7 @@ def batches(commands: Sequence[Command[T]]) -> Iterator[list[Command[T]]]:
 
 
 def single_result(exchange: Exchange[T]) -> T:
-    """The result of the only command; raises its error."""
+    """Returns the result of an exchange that has one command, or raises that command's error."""
     outcome = exchange.outcomes[0]
     if isinstance(outcome, RingwiseError):
         raise outcome
@@ -43,7 +43,7 @@ def single_result(exchange: Exchange[T]) -> T:
 
 
 def results_by_key(keys: Sequence[K], outcomes: Sequence[T | RingwiseError]) -> dict[K, T]:
-    """The results; raises PartialFailure where there are errors among them."""
+    """Returns a dict from each key to its result. Raises PartialFailure if any outcome is an error."""
     results: dict[K, T] = {}
     failed: dict[K, RingwiseError] = {}
     for key, outcome in zip(keys, outcomes, strict=True):
@@ -57,7 +57,9 @@ def results_by_key(keys: Sequence[K], outcomes: Sequence[T | RingwiseError]) -> 
 
 
 def merged_reply(newest: Sibling, value: bytes, written: Written) -> Reply:
-    """What a read shows after a merge, where nobody else wrote meanwhile."""
+    """Returns the reply that a read would give after `value` has replaced all siblings, provided that nobody else wrote
+    meanwhile.
+    """
     assert written.version is not None and written.context is not None
     merged = Sibling(value, written.version, newest.stamp, newest.ttl, newest.content_type, newest.flags)
     return Reply((merged,), written.context)

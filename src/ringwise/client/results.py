@@ -19,11 +19,13 @@ class Sibling:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A key as a read shows it. `siblings` are newest first; the other fields but `context` and `clock` are the newest's."""
+    """A key as a read shows it. `siblings` are ordered newest first, and properties such as `value` are those of the newest
+    sibling.
+    """
 
     siblings: tuple[Sibling, ...]
     context: bytes  # what was seen: a put with it replaces exactly these siblings
-    clock: str = ""  # the same for people: "n1:2 n3:1"; empty where `resolve` has just merged
+    clock: str = ""  # the context in readable form, such as "n1:2 n3:1"; empty if `resolve` has just merged
 
     @property
     def value(self) -> bytes:
@@ -31,7 +33,7 @@ class Reply:
 
     @property
     def text(self) -> str:
-        """The value as UTF-8."""
+        """Returns the value of the newest sibling, decoded as UTF-8."""
         return self.value.decode()
 
     @property
@@ -57,10 +59,11 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The state after a write. `siblings` above 1 (after a delete, above 0): there is a version that the writer has not seen.
+    """The state of a key after a write.
 
-    `context` is None then, since it would cover that version, too: read before the next put.
-    `overtaken`: the key had been written or deleted after the context of this put was read, and was written all the same.
+    If `siblings` is above 1, or above 0 after a delete, there is a version that the writer has not seen. `context` is None
+    then, since it would cover that version too, so read before the next put. `overtaken` says that the key had been written
+    or deleted after the context of this put was read, and that the put was applied all the same.
     """
 
     version: str | None

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 PAUSE_S = 0.25  # after the first failure: a restart takes longer, a lost packet does not
 PAUSE_S_MAX = 10.0
-MEMBERS_AGE_S = 30.0  # after which a node is asked for the members again
+MEMBERS_AGE_S = 30.0  # after so long, a node is asked for the members again
 ADDRESSES_MAX = 1024  # a reply that names more is not a cluster's
 
 Address = tuple[str, int]
@@ -28,7 +28,10 @@ class _State:
 
 
 def parse_address(text: str) -> Address:
-    """Of `host`, `host:port` or `[v6]:port`; raises TypeError or ValueError."""
+    """Returns the host and the port of `host`, `host:port` or `[v6]:port`. The default port is 7379.
+
+    Raises TypeError or ValueError for anything else.
+    """
     if not isinstance(text, str):
         raise TypeError(f"an address is a str such as 127.0.0.1:7379, not {type(text).__name__}")
     host, colon, port = text.rpartition(":")
@@ -53,7 +56,7 @@ class Routing:
         self._current = self._given[0]
         self._rng = rng
         self.spread_reads = spread_reads
-        self._neighbours: dict[Address, set[Address]] = {}  # of each node: the members in its data centre
+        self._neighbours: dict[Address, set[Address]] = {}  # for each node, the members in its data centre
         self._members_due = 0.0
 
     @property
@@ -61,7 +64,11 @@ class Routing:
         return list(self._states)
 
     def pick(self, now: float, tried: Set[Address], spread: bool = False) -> Address | None:
-        """The node to ask next; None: all were tried. A node in its pause is chosen only where there is no other."""
+        """Returns the node to ask next, or None if all nodes are in `tried`.
+
+        It prefers the current node, or with `spread` a random node of the current node's data centre. A node that has failed
+        recently is chosen only if there is no other.
+        """
         states = self._states
         current = self._current
         if not spread and current not in tried and current in states and states[current].retry_at <= now:
@@ -77,6 +84,7 @@ class Routing:
         return ready[0] if ready else min(untried, key=lambda address: states[address].retry_at)
 
     def failed(self, address: Address, now: float) -> None:
+        """Avoids the node for a time that doubles with each failure, and makes the next call ask for the members."""
         state = self._states.get(address)
         if state is not None:
             pause = min(PAUSE_S_MAX, PAUSE_S * 2 ** min(state.failures, 10))
@@ -85,6 +93,9 @@ class Routing:
         self._members_due = 0.0
 
     def answered(self, address: Address, spread: bool = False) -> None:
+        """Forgets the failures of a node that has answered. Later calls go to this node first, unless it only answered a
+        spread read.
+        """
         if not spread:
             self._current = address
         state = self._states.get(address)
@@ -92,25 +103,31 @@ class Routing:
             self._states[address] = _State()
 
     def pause(self, rounds: int) -> float:
-        """Seconds to wait before all nodes are asked once more."""
+        """Returns the seconds to wait before all nodes are asked once more. The pause doubles with each round, and has jitter."""
         return 0.05 * float(1 << rounds) * (0.5 + self._rng.random())
 
     def wants_members(self, now: float) -> bool:
-        """Whether the caller should ask for the members now. True for one caller at a time."""
+        """Returns whether the caller should ask a node for the members now. After True, it returns False until the next
+        refresh is due.
+        """
         if now < self._members_due:
             return False
         self._members_due = now + MEMBERS_AGE_S
         return True
 
     def learn(self, members: Iterable[str]) -> None:
-        """Members that a node named: new ones are added, and learned ones that are no longer named are forgotten."""
+        """Replaces the learned addresses with the members that a node has named. The addresses that the user gave always stay."""
         named = [parse_address(text) for text in members][:ADDRESSES_MAX]
         if named:
             order = dict.fromkeys([*self._given, *named])
             self._states = {address: self._states.get(address) or _State() for address in order}
 
     def learn_datacenters(self, asked: Address, groups: Sequence[Iterable[str]]) -> None:
-        """The members by data centre. The first group is that of the node that was asked, which may have another name there."""
+        """Notes which nodes share a data centre. `groups` has the addresses of each data centre, as the node `asked` has
+        named them.
+
+        The first group is the data centre of `asked`, which may appear there under another address.
+        """
         datacenters = [set(map(parse_address, group)) for group in groups]
         neighbours = {address: members for members in datacenters for address in members}
         for address in self._given:  # such as a host name: it stays with its earlier neighbours

@@ -27,7 +27,7 @@ from ringwise.client.commands import (
 AMOUNT_MAX = 2**63 - 1
 SEQ_MAX = 2**32 - 1
 WAIT_SLACK_S = 5.0  # for the answer to a pop that has waited
-SESSION_BYTES = 12  # no two handles draw the same
+SESSION_BYTES = 12  # so many random bytes that no two handles get the same session
 
 
 # -- counters
@@ -78,12 +78,16 @@ class Numbering:
     def __init__(self, name: Text | None) -> None:
         self.session = secrets.token_bytes(SESSION_BYTES) if name is None else as_bytes(name, "session")
         self._named = name is not None
-        self._last = 0  # number that was answered
-        self._open: int | None = None  # amount of the increment after that, where it may have been counted
+        self._last = 0  # the number of the last increment that was answered
+        self._open: int | None = None  # the amount of the next increment, if that may have been counted
         self.fresh = True  # the open increment was sent in one call only
 
     def begin(self, amount: int) -> int:
-        """The number to send; raises ValueError where an increment of another amount may have been counted."""
+        """Notes that an increment is about to be sent, and returns its sequence number. An unanswered increment keeps its
+        number.
+
+        Raises ValueError if the previous increment may have been counted, and had another amount.
+        """
         _check_amount(amount)
         if self._open is not None and self._open != amount:
             raise ValueError(
@@ -95,7 +99,9 @@ class Numbering:
         return self._last + 1
 
     def own(self, seq: int) -> int:
-        """A number that the caller chose; raises ValueError unless the session has a name."""
+        """Returns `seq`, a sequence number that the caller has chosen. Raises ValueError unless the caller has also named the
+        session.
+        """
         if not self._named:
             raise ValueError("numbers of your own need a session of your own: kv.counter(key, session=…)")
         return seq
@@ -105,6 +111,7 @@ class Numbering:
         self._open = None
 
     def failed(self, error: BaseException) -> None:
+        """Forgets the open increment if it certainly was not counted. Otherwise the next call has to repeat it."""
         if self.fresh and errors.not_applied(error):
             self._open = None
 
@@ -113,13 +120,15 @@ class Numbering:
 
 
 def take_lock(key: bytes, owner: bytes, ttl: float) -> Command[bool]:
-    """Whether the lock is the owner's now. It may have taken it in an earlier try that was not answered."""
+    """Builds the SET NX that takes a lock. Its result is True if `owner` holds the lock now, also from an earlier try that
+    was not answered.
+    """
     arguments = (b"SET", key, owner, b"NX", b"GET", b"PX", milliseconds(ttl))
     return request(arguments, None, True, lambda before: before in (None, owner), idempotent=True)
 
 
 def extend_lock(key: bytes, owner: bytes, ttl: float) -> Command[bool]:
-    """Whether the lock was still the owner's."""
+    """Builds the command that gives a lock a new time to live. Its result is False if `owner` no longer holds the lock."""
     arguments = (b"SET", key, owner, b"IFEQ", owner, b"PX", milliseconds(ttl))
     return request(arguments, None, True, lambda reply: reply is not None, idempotent=True)
 

@@ -20,7 +20,7 @@ _HEADER = struct.Struct(">II")
 _HEADER_BYTES = _HEADER.size
 _pack_header = _HEADER.pack
 _unpack_header = _HEADER.unpack_from
-FRAME_BYTES_MAX = 64 * 1024 * 1024  # of a sender that is not known to be a node
+FRAME_BYTES_MAX = 64 * 1024 * 1024  # the limit for a sender that is not known to be a node
 # A record travels in one frame, with the siblings that each of its owners has added. More would be a bug.
 MEMBER_FRAME_BYTES_MAX = 1024 * 1024 * 1024
 COPIED_BYTES_MAX = 2_048  # to copy so little takes less time than to make a view of it
@@ -33,12 +33,12 @@ class FrameDamaged(Exception):
 
 
 def frame(body: bytes) -> bytes:
-    """The body with its header."""
+    """Returns the frame for a body: its length, its checksum, and the body itself."""
     return _pack_header(len(body), xxh32_intdigest(body)) + body
 
 
 class LargeFrame:
-    """The same for a large body in parts. They are copied once, and only when the frame leaves."""
+    """A frame whose large body is given in pieces. The pieces are copied only once, when the frame is sent."""
 
     def __init__(self, *parts: bytes) -> None:
         self._parts = parts
@@ -67,11 +67,14 @@ class FrameReader(Generic[T]):
     def __init__(self, decode: Callable[[bytes | memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._decode = decode
         self.frame_bytes_max = frame_bytes_max
-        self._begun: BytesIO | None = None  # a frame. It grows with each read, so a large one is never copied at once
-        self._missing = 0  # of its bytes
+        self._begun: BytesIO | None = None  # an unfinished frame; it grows with each read, and is never copied at once
+        self._missing = 0  # the bytes that the unfinished frame still lacks
 
     def feed(self, data: bytes) -> list[T]:
-        """The messages that are now complete, in order. Raises FrameDamaged."""
+        """Takes received bytes, and returns the messages that are now complete, in order.
+
+        Raises FrameDamaged if a frame is too long, fails its checksum or cannot be decoded.
+        """
         # hot path
         if self._begun is not None:
             self._missing -= self._begun.write(data)

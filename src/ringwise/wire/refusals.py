@@ -13,7 +13,7 @@ NOT_SERVED = "not_served"
 ACROSS_KEYS = "across_keys"
 IN_SCRIPT = "command_in_script"
 SCRIPTS = frozenset(("eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
-_REPLY_BYTES = 512  # of an error, in which it says why
+_REPLY_BYTES = 512  # an error reply names its reason within so many bytes
 
 
 class Reason(NamedTuple):
@@ -22,7 +22,7 @@ class Reason(NamedTuple):
     remedy: str = ""
 
 
-# The words that begin first in a reply count; of those at one place, the first in this table.
+# If several reasons match, the match that begins first in the reply counts. A tie goes to the first reason in this table.
 REASONS = {
     NOT_SERVED: Reason(r"not served|[Uu]nknown (?:Redis |sub)?command(?! or category)", "they are not served"),
     IN_SCRIPT: Reason(r"not allowed from script", "a script calls a command that is not served there"),
@@ -52,17 +52,20 @@ _ANY = re.compile("|".join(f"(?P<{name}>{reason.words})" for name, reason in REA
 
 
 def reason_in(reply: bytes) -> str | None:
-    """The name of the reason of an error reply, or None if it is no such refusal."""
+    """Returns the key in REASONS whose words an error reply contains, or None if the reply matches no reason."""
     return _reason_in(reply[:_REPLY_BYTES])
 
 
 @lru_cache(maxsize=256)
 def _reason_in(start: bytes) -> str | None:
-    """A search takes longer than a command, and a node in trouble gives the same error many times."""
+    """Searches the start of an error reply for the words of all REASONS, and returns the key of the first match, or None.
+
+    Results are cached, because a search takes longer than a command, and a node in trouble gives the same error many times.
+    """
     found = _ANY.search(start)
     return found.lastgroup if found else None
 
 
 def field_of(reason: str) -> str:
-    """The field of INFO that counts these refusals by command."""
+    """Returns the name of the INFO field that counts, for each command, the refusals for this reason."""
     return "refused_commands" if reason == NOT_SERVED else f"refused_for_{reason}"

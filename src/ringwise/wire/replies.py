@@ -33,12 +33,12 @@ OK = b"+OK\r\n"
 NULL = {2: b"$-1\r\n", 3: b"_\r\n"}
 
 _ALL_DIGITS_BELOW = 2**52  # greater scores may have an exponent
-BULK_HEADERS = [b"$%d\r\n" % length for length in range(4096)]  # of values that are shorter
+BULK_HEADERS = [b"$%d\r\n" % length for length in range(4096)]  # the headers of short strings, by length
 PIECE_BYTES, PIECE_STRINGS = 256 * 1024, 500  # either takes about a millisecond
 
 
 class Encoded(bytes):
-    """An encoded part of a reply, which occurs in it many times."""
+    """Bytes that are already encoded as a reply, or as a part of one. `encode` copies them unchanged."""
 
     __slots__ = ()
 
@@ -68,7 +68,7 @@ class Double(float):
 
 
 def _format(digits: str, shift: int) -> str:
-    """The digits times ten to the power `shift`, with an exponent only in place of many zeros."""
+    """Returns the text of the number `digits` times ten to the power `shift`. It uses an exponent only to avoid many zeros."""
     power = shift + len(digits) - 1
     if shift >= 0 and abs(power) < len(digits) + 7:
         return digits + "0" * shift
@@ -96,7 +96,7 @@ class Pieces:
     """A long reply that is encoded as it is sent. It can be read once, and no piece is empty."""
 
     left: Iterator[bytes]
-    stored_bytes: int = 0  # of collections that it reads, at least. Unless this is 0, a piece may need the disk
+    stored_bytes: int = 0  # the least size of the stored collections that it reads; above 0, a piece may need the disk
 
     @staticmethod
     def of_encoded(reply: bytes) -> "Pieces":
@@ -104,7 +104,9 @@ class Pieces:
 
     @staticmethod
     def of_strings(count: int, strings: Iterable[bytes | None], protocol: int) -> "Pieces":
-        """An array of `count` strings or nulls."""
+        """Returns an array reply of `count` bulk strings, with a null for each None. The strings are encoded only as the
+        pieces are read.
+        """
         return Pieces(_array_pieces(count, strings, NULL[protocol]))
 
 
@@ -149,7 +151,9 @@ def integer(number: int) -> bytes:
 
 
 def push(parts: list[bytes], protocol: int) -> bytes:
-    """What a subscriber gets, from its encoded parts."""
+    """Returns a message for a subscriber, made of parts that are already encoded. It is a push in RESP3, and an array in
+    RESP2.
+    """
     return b"%b%d\r\n%b" % (b">" if protocol == 3 else b"*", len(parts), b"".join(parts))
 
 
@@ -175,12 +179,14 @@ class LongArray:
 
 
 def error(text: str) -> bytes:
-    """An error reply: a code word, then the message. It has one line, so line ends become spaces."""
+    """Encodes an error reply. `text` is a code word and then the message. An error has one line, so line ends become spaces."""
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("utf-8", "backslashreplace")
 
 
 def encode(value: Value, protocol: int) -> bytes:
-    """A reply of any type. Frequent replies are encoded by `bulk` and `integer`."""
+    """Encodes a reply of any type in RESP2 or RESP3, as `protocol` says. `bulk` and `integer` are quicker for the most
+    frequent replies.
+    """
     parts: list[bytes] = []
     _append(parts, value, protocol)
     return b"".join(parts)
@@ -238,7 +244,10 @@ def _bytes_of(element: str | bytes) -> bytes:
 
 
 def json_value(reply: object) -> object:
-    """A reply as JSON has it. Bytes that are no text become {"base64": …} once `msgspec` encodes them."""
+    """Converts a reply into a value that JSON can hold. Bytes become text, or {"base64": …} if they are not UTF-8.
+
+    The Base64 text itself is made later, when `msgspec` encodes the value.
+    """
     if isinstance(reply, bytes):
         try:
             return reply.decode()

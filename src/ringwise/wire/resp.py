@@ -32,12 +32,12 @@ _pack: Callable[[tuple[bytes, ...]], bytes] = hiredis.pack_command  # type: igno
 
 _LENGTHS = [b"$%d" % length for length in range(16 * 1024)]
 _length_of = _LENGTHS.__getitem__
-_LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # of a request, by its header
+_LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # the number of lines of a request, by its header
 _LINES_MAX = 8 * 1024  # a value with more line ends is left to the other parsers
 _TWO, _THREE, _FOUR, _FIVE = b"2345"
 _HEADS: dict[bytes, tuple[bytes, int]] = {}  # It has results of `_parse_head`.
 _HEAD_BYTES_MAX, _HEADS_MAX = 64, 4096
-_LONG_BYTES = 64 * 1024  # of an argument
+_LONG_BYTES = 64 * 1024  # an argument of this size is collected in a buffer of its own
 _MANY = 32  # arguments: so many are worth an attempt to parse them together
 _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
 ARGUMENT_OVERHEAD_BYTES = 48  # memory of an argument, beside its bytes
@@ -66,7 +66,7 @@ class Oversized(Request):
 
     def __init__(self, argument_bytes: int) -> None:
         super().__init__([b""])
-        self.argument_bytes = argument_bytes  # of the argument that is too long; 0 if only all together are
+        self.argument_bytes = argument_bytes  # the size of the argument that is too long; 0 if only their sum is
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,14 +76,17 @@ class Limits:
     bulk_bytes_max: int = 16 * 1024 * 1024 + SLACK_BYTES
     elements_max: int = 1024 * 1024  # as Redis
     inline_bytes_max: int = 64 * 1024  # as Redis
-    request_bytes_max: int = 32 * 1024 * 1024  # of the node's memory
+    request_bytes_max: int = 32 * 1024 * 1024  # the memory that a request may take at the node
 
 
 DEFAULT_LIMITS = Limits()
 
 
 def limits_for(value_bytes_max: int) -> Limits:
-    """Limits that let such a value pass. They are never below the default ones, so they hold when an upgrade has ended."""
+    """Returns request limits that let a value of `value_bytes_max` bytes pass.
+
+    They are never below the default limits, so they still hold when an upgrade has ended.
+    """
     bulk_bytes_max = max(DEFAULT_LIMITS.bulk_bytes_max, value_bytes_max + SLACK_BYTES)
     return Limits(bulk_bytes_max, request_bytes_max=max(DEFAULT_LIMITS.request_bytes_max, bulk_bytes_max))
 
@@ -106,10 +109,11 @@ class RequestParser:
         self._bytes_max = min(limits.bulk_bytes_max, limits.request_bytes_max // (1 + ARGUMENT_OVERHEAD_BYTES // 6))
 
     def feed(self, data: bytes) -> list[Request]:
-        """Splits the bytes at CRLF if they are exactly one request with two to five short arguments. Clients without pipelines
-        send these, and hiredis would take more than twice as long.
+        """Takes received bytes, and returns the requests that are now complete. Invalid bytes set `error`.
 
-        The result is certain: if the number of lines and all lengths are right, no split was inside an argument.
+        If the bytes are exactly one request with two to five short arguments, they are simply split at CRLF. Clients without
+        pipelines send these, and hiredis would take more than twice as long. The result is certain: if the number of lines
+        and all lengths are right, no split was inside an argument.
         """
         # hot path
         if not self._idle:
@@ -142,6 +146,7 @@ class RequestParser:
         return (len(data) <= self._bytes_max and _parse_uniform(data)) or self._parse_fast(data)
 
     def _finish_request(self, data: bytes) -> list[Request]:
+        """Continues the unfinished request with these bytes, and returns all requests that are now complete."""
         requests = self._parse_slowly(data, 1)
         if requests and not self._idle:
             self._idle = True
@@ -160,7 +165,10 @@ class RequestParser:
         return requests
 
     def _parse_fast(self, data: bytes) -> list[Request]:
-        """The requests in `data`, which begins with a new one."""
+        """Parses `data`, which starts at the beginning of a request, with hiredis, and returns the complete requests.
+
+        Whatever hiredis cannot parse safely and exactly goes to the pure parser.
+        """
         if (
             data.find(b"\r", 1, 8) < 0  # an inline command, or more than six digits in the first header
             or (data.find(b"*", 1) >= 0 and _HUGE_ARRAY(data, 1))
@@ -213,9 +221,10 @@ def _parse_head(head: bytes) -> tuple[bytes, int]:
 
 
 def _parse_uniform(data: bytes) -> list[Request] | None:
-    """The requests, if all have the same number of short arguments. Pipelines often repeat a command.
+    """Returns the requests in `data` if all are complete and have the same number of short arguments, and None otherwise.
 
-    This works as `RequestParser.feed`, but checks the same argument of all requests at once.
+    Pipelines often repeat a command. The bytes are split at CRLF, and the lengths are checked for one argument of all
+    requests at once.
     """
     parts = data.split(b"\r\n", _LINES_MAX)
     width = _LINES.get(parts[0], 0)
@@ -257,21 +266,23 @@ class PureParser:
         self._limits = limits
         self._chunks: list[bytes] = []
         self._size = 0  # bytes in chunks
-        self._needed = 1  # bytes, before the next try
+        self._needed = 1  # the bytes that must be buffered before parsing is tried again
         self._arguments: Request = []
-        self._missing = 0  # arguments; 0 between two requests
-        self._length = -1  # of the next argument; -1 before its header
-        self._long: BytesIO | None = None  # so far, if it is long
+        self._missing = 0  # the arguments that the request still lacks; 0 between two requests
+        self._length = -1  # the length of the next argument; -1 before its header
+        self._long: BytesIO | None = None  # the bytes of a long argument that have arrived so far
         self._request_bytes = 0
         self._to_skip = 0  # bytes of an argument that is too long
 
     @property
     def idle(self) -> bool:
-        """Whether the next byte begins a request."""
+        """Returns whether the parser is between two requests, with no bytes buffered and no error."""
         return not self._size and not self._missing and not self.error
 
     def take_rest(self) -> bytes:
-        """Hand over the bytes behind the last request to another parser."""
+        """Returns the buffered bytes that are not parsed yet, and empties the buffer, so that another parser can continue
+        with them.
+        """
         rest = b"".join(self._chunks)
         self._chunks.clear()
         self._size = 0
@@ -279,7 +290,10 @@ class PureParser:
         return rest
 
     def feed(self, data: bytes, limit: int = -1) -> list[Request]:
-        """The requests that are now complete, at most `limit` of them (-1: all)."""
+        """Takes received bytes, and returns the requests that are now complete: at most `limit`, or all if `limit` is -1.
+
+        Invalid bytes set `error`.
+        """
         if self.error or not data:
             return []
         if self._length >= _LONG_BYTES and self._size < self._length and not (data := self._add_to_long(data)):
@@ -317,7 +331,11 @@ class PureParser:
         return requests
 
     def _add_to_long(self, data: bytes) -> bytes:
-        """A long argument grows with each read, so that it is never copied at once. Returns the bytes behind it."""
+        """Appends received bytes to the long argument that is being read, and returns the bytes that follow the argument's
+        end.
+
+        A long argument grows with each read, so that it is never copied at once.
+        """
         if self._long is None:
             self._long = BytesIO()
             self._long.write(self.take_rest())
@@ -330,7 +348,8 @@ class PureParser:
             self._to_skip = 2
         return data[end:]
 
-    # Each step returns how many bytes it has used: 0 if there are too few, or after an error.
+    # `_parse_start`, `_parse_argument` and `_parse_inline` return how many bytes they have used.
+    # They return 0 if the buffer has too few bytes, and after an error.
 
     def _parse_start(self, buffer: bytes, at: int, requests: list[Request]) -> int:
         if at == len(buffer):
@@ -346,7 +365,11 @@ class PureParser:
         return size
 
     def _parse_short_arguments(self, buffer: bytes, at: int) -> int:
-        """Many at once, as `RequestParser.feed` does it. It leaves the last one, and all from the first that is not plain."""
+        """Parses many short arguments of the current request at once, by splitting at CRLF, and returns the number of bytes
+        used.
+
+        It stops before the request's last argument, and before any argument that is incomplete or contains CRLF.
+        """
         limits = self._limits
         parts = buffer[at : at + min(len(_LENGTHS), limits.bulk_bytes_max)].split(b"\r\n", 2 * self._missing - 2)[:-1]
         are_whole = [*map(eq, map(_length_of, map(len, parts[1::2])), parts[::2]), False]
@@ -397,7 +420,11 @@ class PureParser:
         return size
 
     def _parse_header(self, buffer: bytes, at: int, low: int, high: int, problem: str) -> tuple[int, int]:
-        """The number in a header, and the size of the header: 0 if a part is missing, or after an error."""
+        """Returns the number in the header at offset `at`, such as `$5`, and the header's size in bytes.
+
+        The size is 0 if the header is incomplete. It is also 0 unless the header has a number from `low` to `high`, and
+        `error` then names the `problem`.
+        """
         end = buffer.find(b"\r", at, at + _HEADER_BYTES_MAX)
         if (end < 0 and len(buffer) - at < _HEADER_BYTES_MAX) or end == len(buffer) - 1:
             return 0, 0
@@ -441,7 +468,7 @@ _inline_part = re.compile(
 
 
 def split_words(line: bytes) -> Request | None:
-    """The words of an inline command, with quotes as in redis-cli; None if a quote is not closed properly."""
+    """Splits an inline command into its words, with quotes as in redis-cli. Returns None if a quote is not closed properly."""
     words: Request = []
     at = 0
     in_word = False

@@ -38,13 +38,14 @@ MERGED = "a merged value was written"
 
 
 class AsyncClient:
-    """A cluster, through any of its nodes. Threads or tasks may share one client; see docs/use/python.md.
+    """A client that uses a cluster through any of its nodes. Threads or tasks may share one client; see docs/use/python.md.
 
-    `timeout`: seconds for a whole call, tries on other nodes included. `level`: the default consistency level; None leaves
-    it to the bucket, or the node. `bucket`: the name of the bucket that has the keys, or its number from 0 to 15.
-    `spread_reads`: each read goes to a random member in the data centre of the node that gets the writes.
-    `hash_keys`: a key of more than 32 bytes is stored as its 128-bit digest. All clients of such a key need this option.
-    `password`, `ssl` and the other options of a connection: see `AccessOptions`.
+    * `timeout` is the seconds that a whole call may take, including the tries on other nodes.
+    * `level` is the default consistency level. None leaves the choice to the bucket or the node.
+    * `bucket` is the name of the bucket that has the keys, or its number from 0 to 15.
+    * `spread_reads` sends each read to a random member in the data centre of the node that gets the writes.
+    * `hash_keys` stores a key of more than 32 bytes as its 128-bit digest. All clients of such a key need this option.
+    * `AccessOptions` lists `password`, `ssl` and the other options of a connection.
     """
 
     def __init__(
@@ -68,7 +69,7 @@ class AsyncClient:
         self._pool = AsyncPool(self._max_connections, self._access.tls)
 
     def bucket(self, bucket: str | int) -> AsyncClient:
-        """A client of another bucket, with the same settings. It has connections of its own, so it is closed by itself."""
+        """Returns a client with these settings for another bucket. The new client has its own connections, so close it too."""
         return AsyncClient(
             self._access.addresses,
             timeout=self._timeout,
@@ -93,10 +94,11 @@ class AsyncClient:
         level: str | None = None,
         timeout: float | None = None,
     ) -> Written:
-        """Writes a value. With the `context` of a read it replaces exactly what that read showed. `ttl` is in seconds.
+        """Writes a value. With the `context` of a read, the value replaces exactly the siblings that the read showed. `ttl`
+        is in seconds.
 
-        `if_current`: raises `ContextOvertaken`, and writes nothing, where the key was written or deleted after that read, as far
-        as the owners that are read first can tell. Of two such puts, one succeeds, except in a partition.
+        With `if_current`, the call raises `ContextOvertaken` and writes nothing if the key was written or deleted after that
+        read, as far as the owners that are read first can tell. Of two such puts only one succeeds, except in a partition.
         """
         options: dict[str, Any] = {"ttl": ttl, "context": context, "content_type": content_type, "flags": flags}
         command = commands.put(self._stored(key), value, level or self._level, if_current=if_current, **options)
@@ -105,9 +107,10 @@ class AsyncClient:
     async def compare_and_set(
         self, key: Text, value: Text, seen: Reply | None, *, ttl: float | None = None, timeout: float | None = None
     ) -> bool:
-        """Writes a value if nobody has changed the key since `seen`: a reply of `get`, or None where the key did not exist.
+        """Writes a value if nobody has changed the key since it was read, and returns whether the value was written.
 
-        Returns whether it was written. The key is linearizable from then on (docs/use/locks.md).
+        `seen` is the reply of `get`, which is None if the key did not exist. The key is linearizable from then on
+        (docs/use/locks.md).
         """
         if seen is None:
             return await self._one(commands.create(self._stored(key), value, ttl), timeout)
@@ -126,9 +129,10 @@ class AsyncClient:
         level: str | None = None,
         timeout: float | None = None,
     ) -> Reply | None:
-        """The key with all its siblings, newest first; None where it does not exist.
+        """Returns the key with all its siblings, newest first, or None if the key does not exist.
 
-        `resolve`: where there are siblings, it is called with them, and the value that it returns is written in their place.
+        If there are several siblings, `resolve` is called with them, and the value that it returns is written in their place.
+        Raises `StillConflicting` if other clients keep adding siblings meanwhile.
         """
         deadline = self._deadline(timeout)
         command = commands.get(self._stored(key), level or self._level)
@@ -152,14 +156,18 @@ class AsyncClient:
     async def delete(
         self, key: Text, *, context: bytes | None = None, level: str | None = None, timeout: float | None = None
     ) -> Written:
-        """Deletes what the read of `context` showed; without one, what a read shows now. A missing key is no error."""
+        """Deletes the versions that the read of `context` showed, or without a context those that a read shows now. A missing
+        key is no error.
+        """
         return await self._one(commands.delete(self._stored(key), level or self._level, context), timeout)
 
     async def exists(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
         return await self._one(commands.exists(self._stored(key), level or self._level), timeout)
 
     async def ttl(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> float | None:
-        """Seconds until the newest sibling expires; None: never. Raises `KeyError` where the key does not exist."""
+        """Returns the seconds until the newest sibling expires, or None if it never does. Raises `KeyError` if the key does
+        not exist.
+        """
         reply = await self.get(key, level=level, timeout=timeout)
         if reply is None:
             raise KeyError(key)
@@ -168,7 +176,10 @@ class AsyncClient:
     async def get_many(
         self, keys: Iterable[K], *, level: str | None = None, timeout: float | None = None
     ) -> dict[K, Reply | None]:
-        """The replies by key, pipelined. Raises `PartialFailure`, with errors and results by key, where some fail."""
+        """Reads many keys in a pipeline, and returns the reply for each key, which is None if the key does not exist.
+
+        If some reads fail, it raises `PartialFailure`, which has the errors and the other results by key.
+        """
         requests = {key: commands.get(self._stored(key), level or self._level) for key in keys}
         return await self._many(requests, timeout)
 
@@ -180,7 +191,10 @@ class AsyncClient:
         level: str | None = None,
         timeout: float | None = None,
     ) -> dict[K, Written]:
-        """Many puts, pipelined; each succeeds or fails by itself. Raises `PartialFailure` where some fail."""
+        """Writes many values in a pipeline, and returns the result for each key.
+
+        Each write succeeds or fails by itself. Raises `PartialFailure` if some fail.
+        """
         requests = {
             key: commands.put(self._stored(key), value, level or self._level, ttl=ttl) for key, value in items.items()
         }
@@ -189,8 +203,9 @@ class AsyncClient:
     async def scan(
         self, prefix: Text = b"", *, count: int = 500, level: str | None = None, timeout: float | None = None
     ) -> AsyncIterator[bytes]:
-        """The keys that begin with `prefix`, in no order; page by page, with `timeout` for each. A node may die meanwhile.
+        """Yields the keys that begin with `prefix`, in no particular order.
 
+        The keys are fetched in pages, and `timeout` applies to each page. If a node dies, the scan continues at another node.
         With `hash_keys`, long keys come as their digests, which the other calls accept, and a prefix raises ValueError.
         """
         if prefix and self._hash_keys:
@@ -206,38 +221,42 @@ class AsyncClient:
                 return
 
     def counter(self, key: Text, *, session: Text | None = None) -> AsyncCounter:
-        """A number that any node adds to. Keep the handle: without a `session`, `increment_once` numbers its calls by handle."""
+        """Returns a handle for the counter at this key.
+
+        Keep the handle: without a `session`, each handle numbers its own calls of `increment_once`.
+        """
         return AsyncCounter(self._one, self._stored(key), self._level, session)
 
     def lock(self, key: Text, *, ttl: float = 30.0, wait: float | None = None) -> AsyncKeyLock:
-        """A lock that one client has at a time: `async with kv.lock("job") as lock:`. It ends by itself after `ttl` seconds.
+        """Returns a lock that one client can hold at a time: `async with kv.lock("job") as lock:`.
 
-        `wait`: raises `LockTaken` after so many seconds; None: waits as long as it takes.
+        The lock expires `ttl` seconds after it was taken. The `with` statement raises `LockTaken` after `wait` seconds. If
+        `wait` is None, it waits as long as it takes.
         """
         return AsyncKeyLock(self._one, self._stored(key), ttl, wait)
 
     def set(self, key: Text) -> AsyncSet:
-        """A set that any node changes."""
+        """Returns a handle for the set at this key."""
         return AsyncSet(self._one, self._stored(key), self._level)
 
     def map(self, key: Text) -> AsyncMap:
-        """A hash that any node changes, each field by itself."""
+        """Returns a handle for the hash at this key."""
         return AsyncMap(self._one, self._stored(key), self._level)
 
     def list(self, key: Text) -> AsyncList:
-        """Elements in an order, such as a queue."""
+        """Returns a handle for the list at this key, which can also serve as a queue."""
         return AsyncList(self._one, self._stored(key), self._level)
 
     def leaderboard(self, key: Text) -> AsyncLeaderboard:
-        """Members ranked by their scores."""
+        """Returns a handle for the sorted set at this key, whose members are ranked by their scores."""
         return AsyncLeaderboard(self._one, self._stored(key), self._level)
 
     def stream(self, key: Text) -> AsyncStream:
-        """A log of entries, which groups of consumers can share."""
+        """Returns a handle for the stream at this key: a log of entries, which groups of consumers can share."""
         return AsyncStream(self._one, self._stored(key), self._level)
 
     async def close(self) -> None:
-        """Closes the connections; those in use are closed when their calls end. Calls after it raise ValueError."""
+        """Closes the idle connections now, and the others when their calls end. Later calls raise ValueError."""
         await self._pool.close()
 
     async def __aenter__(self) -> Self:
@@ -266,6 +285,9 @@ class AsyncClient:
         return results_by_key(list(requests), outcomes)
 
     async def _run(self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
+        """Sends the commands, to several nodes in turn if necessary, until each has an outcome. Returns the exchange that has
+        the outcomes.
+        """
         exchange = Exchange(batch, self._routing, deadline)
         while exchange.pending:
             pause = exchange.begin(time.monotonic())
@@ -277,7 +299,9 @@ class AsyncClient:
         return exchange
 
     async def _attempt(self, exchange: Exchange[T]) -> None:
-        """Sends what is pending to one node, and gives the exchange its replies, or the reason why there are none."""
+        """Sends the pending commands to the node that the exchange has chosen, and tells the exchange the replies or the
+        error.
+        """
         pool = self._current_pool()
         address = exchange.address
         deadline = exchange.attempt_deadline
@@ -304,6 +328,7 @@ class AsyncClient:
                 pool.release(address, connection)
 
     def _current_pool(self) -> AsyncPool:
+        """Returns the pool of connections, after replacing it if it belongs to another event loop or process."""
         pool = self._pool
         if pool.owner != current_owner() and not pool.closed:
             pool.abandon()
@@ -311,7 +336,7 @@ class AsyncClient:
         return pool
 
     async def _greet(self, connection: Connection, deadline: float) -> None:
-        """Sends the password and the bucket, once for each connection. Raises RingwiseError where the node refuses one."""
+        """Sends AUTH and SELECT, as far as needed, if the connection is new. Raises RingwiseError if the node refuses either."""
         if not connection.greeted:
             for command in self._access.greeting:
                 (reply,) = await connection.exchange(command.wire, 1, deadline)
@@ -321,7 +346,10 @@ class AsyncClient:
             connection.greeted = True
 
     async def _learn_members(self, address: Address, connection: Connection, deadline: float) -> None:
-        """Asks now and then, before a request, for the addresses of all nodes."""
+        """Asks the node for the addresses of all members if a refresh is due, and passes them to the routing.
+
+        With `spread_reads`, it also asks which members share a data centre.
+        """
         if self._routing.wants_members(time.monotonic()):
             command = commands.members()
             (reply,) = await connection.exchange(command.wire, 1, deadline)

@@ -34,9 +34,9 @@ class AsyncHandle:
 
 
 class AsyncCounter(AsyncHandle):
-    """A number that any node adds to: every increment that is answered counts, whoever else adds at the same time.
+    """A number that any node can add to. Every increment that is answered counts, whoever else adds at the same time.
 
-    `session`: the name under which increments are numbered (`increment_once`); None: a new one for this handle.
+    `session` is the name under which `increment_once` numbers its increments. With None, the handle gets a new session.
     """
 
     def __init__(self, run: AsyncRun, key: Text, level: str | None, session: Text | None = None) -> None:
@@ -45,23 +45,27 @@ class AsyncCounter(AsyncHandle):
         self._lock = Lock()
 
     async def increment(self, amount: int = 1, *, level: str | None = None, timeout: float | None = None) -> int:
-        """Adds, and returns the sum. Not sent again where its outcome is unknown."""
+        """Adds `amount` to the counter, and returns the new value. If the outcome is unknown, the request is not sent again."""
         return await self._run(types.increment(self._key, amount, level or self._level), timeout)
 
     async def decrement(self, amount: int = 1, *, level: str | None = None, timeout: float | None = None) -> int:
-        """Subtracts, and returns the sum, as `increment` does."""
+        """Subtracts `amount` from the counter, and returns the new value. If the outcome is unknown, the request is not sent
+        again.
+        """
         return await self.increment(-amount, level=level, timeout=timeout)
 
     async def value(self, *, level: str | None = None, timeout: float | None = None) -> int:
-        """The sum; 0 where the key does not exist."""
+        """Returns the value of the counter, or 0 if the key does not exist."""
         return await self._run(types.number(self._key, level or self._level), timeout)
 
     async def increment_once(
         self, amount: int = 1, *, seq: int | None = None, level: str | None = None, timeout: float | None = None
     ) -> int:
-        """Adds, and returns the sum. Counts once however often it is sent: by the client, or by you after an `UnknownOutcome`.
+        """Adds `amount` to the counter exactly once, and returns the new value.
 
-        `seq`: with a `session` of your own, your own numbers, from 1 and without a gap. Calls on one handle go one after another.
+        The increment has a sequence number, so the client may send it again, and so may you after an `UnknownOutcome`. If you
+        have named the `session`, you may choose the numbers with `seq`: from 1, and without a gap. Without `seq`, the calls
+        on one handle run one after another.
         """
         level = level or self._level
         numbering = self._numbering
@@ -82,14 +86,14 @@ class AsyncCounter(AsyncHandle):
 
 
 class AsyncSet(AsyncHandle):
-    """A set that any node changes: an addition survives a removal at the same time."""
+    """A set that any node can change. If a member is added and removed concurrently, the addition wins."""
 
     async def add(self, *members: Text, level: str | None = None, timeout: float | None = None) -> int:
-        """Returns how many of them are new."""
+        """Adds the members, and returns how many of them are new."""
         return await self._run(types.add(self._key, members, level or self._level), timeout)
 
     async def remove(self, *members: Text, level: str | None = None, timeout: float | None = None) -> int:
-        """Returns how many of them there were."""
+        """Removes the members, and returns how many of them were in the set."""
         return await self._run(types.remove(self._key, members, level or self._level), timeout)
 
     async def contains(self, member: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
@@ -114,7 +118,7 @@ class AsyncSet(AsyncHandle):
 
 
 class AsyncMap(AsyncHandle):
-    """A hash that any node changes, each field by itself: of two writes of a field at once the newer is shown."""
+    """A hash that any node can change, each field by itself. Of two concurrent writes of a field, reads show the newer one."""
 
     async def put(
         self,
@@ -123,28 +127,30 @@ class AsyncMap(AsyncHandle):
         level: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Sets these fields, and leaves the others. Returns how many are new."""
+        """Sets the given fields, leaves all others, and returns how many of the given fields are new."""
         return await self._run(types.put_fields(self._key, fields, level or self._level), timeout)
 
     async def get(self, field: Text, *, level: str | None = None, timeout: float | None = None) -> bytes | None:
-        """The value of a field; None where there is no such field."""
+        """Returns the value of a field, or None if there is no such field."""
         return await self._run(types.get_field(self._key, field, level or self._level), timeout)
 
     async def contains(self, field: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
         return await self._run(types.has_field(self._key, field, level or self._level), timeout)
 
     async def items(self, *, level: str | None = None, timeout: float | None = None) -> dict[bytes, bytes]:
-        """All fields with their values."""
+        """Returns all fields with their values."""
         return await self._run(types.all_fields(self._key, level or self._level), timeout)
 
     async def remove(self, *fields: Text, level: str | None = None, timeout: float | None = None) -> int:
-        """Returns how many of them there were."""
+        """Removes the fields, and returns how many of them existed."""
         return await self._run(types.remove_fields(self._key, fields, level or self._level), timeout)
 
     async def increment(
         self, field: Text, amount: int = 1, *, level: str | None = None, timeout: float | None = None
     ) -> int:
-        """Adds to the number in a field, and returns the sum. Not sent again where its outcome is unknown."""
+        """Adds `amount` to the number in a field, and returns the sum. If the outcome is unknown, the request is not sent
+        again.
+        """
         return await self._run(types.increment_field(self._key, field, amount, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
@@ -167,7 +173,7 @@ class AsyncMap(AsyncHandle):
 
 
 class AsyncList(AsyncHandle):
-    """A list that any node changes: a partition loses no element, and one may be popped on both sides."""
+    """A list that any node can change. A partition loses no element, but both sides may pop the same element."""
 
     async def append(self, *elements: Text, level: str | None = None, timeout: float | None = None) -> int:
         """Adds elements at the end, and returns the length."""
@@ -190,7 +196,7 @@ class AsyncList(AsyncHandle):
     async def items(
         self, first: int = 0, last: int = -1, *, level: str | None = None, timeout: float | None = None
     ) -> list[bytes]:
-        """The elements from `first` to `last`, both included; -1 is the last index."""
+        """Returns the elements from index `first` to index `last`, both included. The index -1 means the last element."""
         return await self._run(types.elements(self._key, first, last, level or self._level), timeout)
 
     async def trim(self, first: int, last: int, *, level: str | None = None, timeout: float | None = None) -> None:
@@ -198,7 +204,7 @@ class AsyncList(AsyncHandle):
         await self._run(types.trim(self._key, first, last, level or self._level), timeout)
 
     async def remove(self, element: Text, *, level: str | None = None, timeout: float | None = None) -> int:
-        """Removes all equal elements, and returns how many there were."""
+        """Removes all elements that equal `element`, and returns how many there were."""
         return await self._run(types.remove_element(self._key, element, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
@@ -220,37 +226,39 @@ class AsyncLeaderboard(AsyncHandle):
         level: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Sets these scores. Returns how many members are new."""
+        """Sets the scores of the given members, and returns how many of the members are new."""
         return await self._run(types.put_scores(self._key, scores, level or self._level), timeout)
 
     async def increment(
         self, member: Text, amount: float = 1, *, level: str | None = None, timeout: float | None = None
     ) -> float:
-        """Adds to a score, and returns the sum. Not sent again where its outcome is unknown."""
+        """Adds `amount` to a member's score, and returns the sum. If the outcome is unknown, the request is not sent again."""
         return await self._run(types.increment_score(self._key, member, amount, level or self._level), timeout)
 
     async def score(self, member: Text, *, level: str | None = None, timeout: float | None = None) -> float | None:
-        """None where there is no such member."""
+        """Returns the score of a member, or None if there is no such member."""
         return await self._run(types.score(self._key, member, level or self._level), timeout)
 
     async def rank(self, member: Text, *, level: str | None = None, timeout: float | None = None) -> int | None:
-        """How many members are before it: 0 for the first; None where there is no such member."""
+        """Returns the rank of a member, which is 0 for the greatest score, or None if there is no such member."""
         return await self._run(types.rank(self._key, member, level or self._level), timeout)
 
     async def top(
         self, count: int = 10, *, level: str | None = None, timeout: float | None = None
     ) -> list[tuple[bytes, float]]:
-        """The first `count` members with their scores."""
+        """Returns the `count` members with the greatest scores, each with its score."""
         return await self.ranked(0, checked_count(count, "count", 1) - 1, level=level, timeout=timeout)
 
     async def ranked(
         self, first: int, last: int, *, level: str | None = None, timeout: float | None = None
     ) -> list[tuple[bytes, float]]:
-        """The members of the ranks from `first` to `last`, both included, with their scores; -1 is the last rank."""
+        """Returns the members from rank `first` to rank `last`, both included, each with its score. The rank -1 means the
+        last member.
+        """
         return await self._run(types.ranked(self._key, first, last, level or self._level), timeout)
 
     async def remove(self, *members: Text, level: str | None = None, timeout: float | None = None) -> int:
-        """Returns how many of them there were."""
+        """Removes the members, and returns how many of them existed."""
         return await self._run(types.remove_scores(self._key, members, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
@@ -286,14 +294,16 @@ class AsyncStream(AsyncHandle):
         level: str | None = None,
         timeout: float | None = None,
     ) -> list[StreamEntry]:
-        """The entries behind an id; none if there is none within `wait` seconds."""
+        """Returns up to `count` entries that follow the id `after`. The list is empty if there is no such entry within `wait`
+        seconds.
+        """
         command = streams.read(self._key, after, count, wait, level or self._level)
         return await self._run(command, _timeout_for(wait, timeout))
 
     async def create_group(
         self, group: Text, after: str = "0", *, level: str | None = None, timeout: float | None = None
     ) -> bool:
-        """Creates a group that delivers the entries behind an id. Returns False if it exists."""
+        """Creates a consumer group that delivers the entries after the id `after`. Returns False if the group exists already."""
         try:
             await self._run(streams.create_group(self._key, group, after, level or self._level), timeout)
         except InvalidRequest as error:
@@ -312,12 +322,16 @@ class AsyncStream(AsyncHandle):
         level: str | None = None,
         timeout: float | None = None,
     ) -> list[StreamEntry]:
-        """Entries that the group has given to no consumer yet. They are pending until they are acknowledged."""
+        """Returns up to `count` entries that the group has given to no consumer yet, and waits up to `wait` seconds for the
+        first.
+
+        The entries are then pending for this consumer until they are acknowledged.
+        """
         command = streams.take(self._key, group, consumer, count, wait, level or self._level)
         return await self._run(command, _timeout_for(wait, timeout))
 
     async def acknowledge(self, group: Text, *ids: str, level: str | None = None, timeout: float | None = None) -> int:
-        """Returns how many of them were pending."""
+        """Tells the group that the entries with these ids are processed, and returns how many of them were pending."""
         return await self._run(streams.acknowledge(self._key, group, ids, level or self._level), timeout)
 
     async def claim(
@@ -330,7 +344,10 @@ class AsyncStream(AsyncHandle):
         level: str | None = None,
         timeout: float | None = None,
     ) -> list[StreamEntry]:
-        """Takes over up to `count` entries that have been pending for `idle` seconds; none only if there is none."""
+        """Gives the consumer up to `count` entries that have been pending for at least `idle` seconds, and returns them.
+
+        The list is empty only if the group has no such entry.
+        """
         start = b"0"
         while True:
             command = streams.claim(self._key, group, consumer, idle, start, count, level or self._level)

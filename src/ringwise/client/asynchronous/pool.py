@@ -11,7 +11,10 @@ from ringwise.client.routing import Address
 
 
 class AsyncPool:
-    """All belong to one owner, the event loop or the process that opened them; for another one the client makes a new pool."""
+    """The connections of one client. They belong to the event loop or process that opened them, which is the pool's `owner`.
+
+    In another event loop or process, the client makes a new pool.
+    """
 
     def __init__(self, size: int, tls: ssl.SSLContext | None) -> None:
         self.owner = current_owner()
@@ -23,9 +26,10 @@ class AsyncPool:
         self._free = Semaphore(size)
 
     async def acquire(self, address: Address, deadline: float, connect_deadline: float) -> Connection:
-        """A connection for one call, which releases it. Deadlines are monotonic seconds.
+        """Returns an idle or a new connection to the address, which the caller must `release`. The deadlines are monotonic
+        seconds.
 
-        Raises OSError, TimedOut where all connections stay in use, or ValueError once the pool is closed.
+        Raises OSError if it cannot connect, TimedOut if all connections stay in use, and ValueError if the pool is closed.
         """
         if self.closed:
             raise ValueError("the client is closed")
@@ -46,7 +50,9 @@ class AsyncPool:
             raise
 
     def release(self, address: Address, connection: Connection) -> None:
-        """Keeps the connection for the next call; closes it where this call ended before its last reply."""
+        """Takes a connection back for later calls. It is closed instead if its call ended before the last reply, or if the
+        pool is closed.
+        """
         with self._lock:
             if connection.usable and not self.closed:
                 self._idle.setdefault(address, []).append(connection)
@@ -62,9 +68,10 @@ class AsyncPool:
             connection.close()
 
     def abandon(self) -> list[Connection]:
-        """Closes the idle connections, and returns them; those in use are closed when their calls end.
+        """Closes the pool and its idle connections, and returns those connections. The others are closed when their calls
+        end.
 
-        Takes no lock: after a fork, it may be held by a thread that only the parent has.
+        It takes no lock, because after a fork the lock may be held by a thread that only the parent has.
         """
         self.closed = True
         idle = self._idle
@@ -75,7 +82,9 @@ class AsyncPool:
         return closed
 
     async def close(self) -> None:
-        """As `abandon`, and returns when their sockets are closed."""
+        """Closes the pool, and waits until the sockets of its idle connections are closed. The others are closed when their
+        calls end.
+        """
         with self._lock:
             closed = self.abandon()
         for connection in closed:

@@ -20,7 +20,7 @@ sleep = asyncio.sleep
 
 
 def current_owner() -> object:
-    """The event loop that runs: no other one can use its connections. None outside of any."""
+    """Returns the running event loop, or None outside of any. Only the loop that opened a connection can use it."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:
@@ -29,7 +29,7 @@ def current_owner() -> object:
 
 class Semaphore(asyncio.Semaphore):
     async def acquire_until(self, deadline: float) -> bool:
-        """Whether it was acquired by then (monotonic seconds)."""
+        """Tries to acquire the semaphore until the deadline, in monotonic seconds, and returns whether it succeeded."""
         if not self.locked():
             return await self.acquire()
         try:
@@ -49,7 +49,9 @@ class Connection(ConnectionState, asyncio.Protocol):
 
     @classmethod
     async def open(cls, address: Address, deadline: float, tls: ssl.SSLContext | None) -> Self:
-        """A new connection; raises OSError."""
+        """Connects to the address before the deadline, in monotonic seconds, and returns the connection. Raises OSError if
+        that fails.
+        """
         loop = asyncio.get_running_loop()
         connection = cls(loop)
         try:
@@ -61,7 +63,10 @@ class Connection(ConnectionState, asyncio.Protocol):
         return connection
 
     async def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
-        """The replies to the `count` requests in `payload`; raises OSError or HiredisError."""
+        """Sends the `count` requests in `payload`, and returns their replies.
+
+        Raises OSError if the connection fails or the deadline passes, and HiredisError for an invalid reply.
+        """
         left = deadline - time.monotonic()
         if left <= 0:
             raise TimeoutError("timed out")
@@ -78,18 +83,20 @@ class Connection(ConnectionState, asyncio.Protocol):
             timer.cancel()
 
     def reusable(self) -> bool:
-        """Whether an idle connection is still open."""
+        """Returns whether this idle connection is still open."""
         return self.usable
 
     def close(self) -> None:
-        """At once: what is still to be sent is dropped, since nobody waits for its reply."""
+        """Closes the connection at once. Bytes that are not sent yet are dropped, since nobody waits for their reply."""
         self.usable = False
         if self._transport is not None:
             with contextlib.suppress(RuntimeError):  # its event loop was closed before it
                 self._transport.abort()
 
     async def wait_closed(self) -> None:
-        """Returns once the socket of a closed connection is gone; at once where another event loop had opened it."""
+        """Waits until the socket of this closed connection is gone. Returns at once if another event loop opened the
+        connection.
+        """
         if self._loop is asyncio.get_running_loop():
             await self._closed
 

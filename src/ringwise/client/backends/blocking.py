@@ -21,13 +21,13 @@ sleep = time.sleep
 
 
 def current_owner() -> object:
-    """The process: after a fork, the connections belong to the parent, which goes on using them."""
+    """Returns the id of this process. After a fork, the open connections belong to the parent, which goes on using them."""
     return os.getpid()
 
 
 class Semaphore(threading.BoundedSemaphore):
     def acquire_until(self, deadline: float) -> bool:
-        """Whether it was acquired by then (monotonic seconds)."""
+        """Tries to acquire the semaphore until the deadline, in monotonic seconds, and returns whether it succeeded."""
         return self.acquire(timeout=max(0.0, deadline - time.monotonic()))
 
 
@@ -38,13 +38,18 @@ class Connection(ConnectionState):
 
     @classmethod
     def open(cls, address: Address, deadline: float, tls: ssl.SSLContext | None) -> Self:
-        """A new connection; raises OSError."""
+        """Connects to the address before the deadline, in monotonic seconds, and returns the connection. Raises OSError if
+        that fails.
+        """
         opened = socket.create_connection(address, _left(deadline))
         opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return cls(opened if tls is None else tls.wrap_socket(opened, server_hostname=address[0]))
 
     def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
-        """The replies to the `count` requests in `payload`; raises OSError or HiredisError."""
+        """Sends the `count` requests in `payload`, and returns their replies.
+
+        Raises OSError if the connection fails or the deadline passes, and HiredisError for an invalid reply.
+        """
         self._socket.settimeout(_left(deadline))
         self._begin(count)
         self._socket.sendall(payload)
@@ -60,7 +65,9 @@ class Connection(ConnectionState):
         return data
 
     def reusable(self) -> bool:
-        """Whether an idle connection is still open, with nothing to read: neither its end nor a reply that nobody waits for."""
+        """Returns whether this idle connection can serve another call: the node has neither closed it nor sent unexpected
+        bytes.
+        """
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         return not poll.poll(0)
@@ -74,6 +81,7 @@ class Connection(ConnectionState):
 
 
 def _left(deadline: float) -> float:
+    """Returns the seconds until the deadline. Raises TimeoutError if it has passed."""
     left = deadline - time.monotonic()
     if left <= 0:
         raise TimeoutError("timed out")

@@ -16,8 +16,8 @@ from ringwise.client.blocking.handles import Run
 from ringwise.client.commands import Text
 from ringwise.client.errors import LockTaken, after_write
 
-OWNER_BYTES = 16  # no two locks draw the same
-PAUSE_S = 0.1  # between two tries, at most
+OWNER_BYTES = 16  # so many random bytes that no two lock objects get the same owner id
+PAUSE_S = 0.1  # the longest pause between two tries to take the lock
 
 
 class KeyLock:
@@ -28,7 +28,7 @@ class KeyLock:
     """
 
     def __init__(self, run: Run, key: Text, ttl: float, wait: float | None) -> None:
-        commands.milliseconds(ttl)  # raises where it is no time to live
+        commands.milliseconds(ttl)  # raises if `ttl` is invalid
         self._run = run
         self._key = commands.as_bytes(key, "key")
         self._ttl = ttl
@@ -50,6 +50,7 @@ class KeyLock:
         return True
 
     def _take(self) -> bool:
+        """Tries once to take the lock, and returns whether this client has it now. If so, `token` is the new fencing token."""
         if not self._run(types.take_lock(self._key, self._owner, self._ttl), None):
             return False
         with after_write("the lock was taken"):
@@ -60,7 +61,9 @@ class KeyLock:
         return True
 
     def extend(self, ttl: float | None = None) -> bool:
-        """Lets the lock end so many seconds from now; None: as many as at first. False if it had ended before."""
+        """Lets the lock expire `ttl` seconds from now, by default after its original `ttl`. Returns False if this client no
+        longer holds the lock.
+        """
         return self._run(types.extend_lock(self._key, self._owner, self._ttl if ttl is None else ttl), None)
 
     def release(self) -> None:
