@@ -138,7 +138,7 @@ long: test-bytecode slow-programs
 bench: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools
 	$(BIN)/python -m bench.capacity $(if $(READ_MS),--read-ms $(READ_MS))
-	$(BIN)/python -m checks.transaction_speed --only bullmq,celery,lock
+	$(BIN)/python -m checks.compatibility.transaction_speed --only bullmq,celery,lock
 
 cost: $(VENV)/.test
 	@scripts/debian-packages valgrind
@@ -148,79 +148,79 @@ big: $(VENV)/.test
 	$(BIN)/python -m bench.big
 
 chaos: $(VENV)/.test
-	$(BIN)/python -m checks.chaos
+	$(BIN)/python -m checks.faults.chaos
 
 machine-checks: $(VENV)/.test
 	@scripts/debian-packages iproute2
-	$(BIN)/python -m checks.aligning
-	$(BIN)/python -m checks.machine_kills
-	$(BIN)/python -m checks.healing
+	$(BIN)/python -m checks.membership.aligning
+	$(BIN)/python -m checks.faults.machine_kills
+	$(BIN)/python -m checks.membership.healing
 
 long-outage: $(VENV)/.test
 	@scripts/debian-packages iproute2
-	$(BIN)/python -m checks.long_outage $(ARGS)
+	$(BIN)/python -m checks.faults.long_outage $(ARGS)
 
 slow-link: $(VENV)/.test
 	@scripts/debian-packages iproute2 nftables
-	$(BIN)/python -m checks.slow_link $(ARGS)
+	$(BIN)/python -m checks.faults.slow_link $(ARGS)
 
 sync-cost: $(VENV)/.test
-	$(BIN)/python -m checks.sync_cost $(ARGS)
+	$(BIN)/python -m checks.membership.sync_cost $(ARGS)
 
 grow: $(VENV)/.test
-	$(BIN)/python -m checks.grow
+	$(BIN)/python -m checks.membership.grow
 
 hostile: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools libfaketime
-	$(BIN)/python -m checks.hostile
+	$(BIN)/python -m checks.load.hostile
 
 backup-checks: $(VENV)/.test
 	@scripts/install-seaweedfs
-	$(BIN)/python -m checks.incremental_backups $(ARGS)
+	$(BIN)/python -m checks.durability.incremental_backups $(ARGS)
 
 overload: $(VENV)/.test
-	$(BIN)/python -m checks.overload $(ARGS)
+	$(BIN)/python -m checks.load.overload $(ARGS)
 
 script-checks: $(VENV)/.test
-	$(BIN)/python -m checks.scripts
-	$(BIN)/python -m checks.slow_scripts
+	$(BIN)/python -m checks.load.scripts
+	$(BIN)/python -m checks.load.slow_scripts
 
 soak: $(VENV)/.test
-	$(BIN)/python -m checks.soak $(ARGS)
+	$(BIN)/python -m checks.load.soak $(ARGS)
 
 libraries: $(VENV)/.test
 	@scripts/debian-packages redis-server nodejs npm
-	$(BIN)/python -m checks.libraries $(ARGS)
+	$(BIN)/python -m checks.compatibility.libraries $(ARGS)
 
 task-queues: $(VENV)/.test
 	@scripts/debian-packages redis-server nodejs npm
-	$(BIN)/python -m checks.task_queues $(ARGS)
+	$(BIN)/python -m checks.compatibility.task_queues $(ARGS)
 
 redis-suite: $(VENV)/.test
 	@scripts/debian-packages tcl
-	$(BIN)/python -m checks.redis_suite $(or $(REDIS_SOURCE),$(error set REDIS_SOURCE to the source of Redis 7.2.6)) $(ARGS)
+	$(BIN)/python -m checks.compatibility.redis_suite $(or $(REDIS_SOURCE),$(error set REDIS_SOURCE to the source of Redis 7.2.6)) $(ARGS)
 
 install-checks: $(VENV)/.test
-	$(BIN)/python -m checks.install $(ARGS)
+	$(BIN)/python -m checks.deploy.install $(ARGS)
 
 upgrade-check: $(VENV)/.test
-	$(BIN)/python -m checks.upgrade $(ARGS)
+	$(BIN)/python -m checks.upgrades.upgrade $(ARGS)
 
 release-fixture: $(VENV)/.test
 	@scripts/debian-packages libfaketime
-	$(BIN)/python -m checks.release_fixtures $(or $(RELEASE),$(error set RELEASE to a commit of checks/releases.py))
+	$(BIN)/python -m checks.upgrades.release_fixtures $(or $(RELEASE),$(error set RELEASE to a commit of checks/upgrades/releases.py))
 
 deploy-checks: $(VENV)/.test
 	@scripts/debian-packages iproute2 python3-venv systemd
 	@scripts/deploy-tools
-	$(BIN)/python -m checks.deployment
-	$(BIN)/python -m checks.compose --installed
-	$(BIN)/python -m checks.chart --installed --tls --ipv6 --zones
-	$(BIN)/python -m checks.chart_zones
+	$(BIN)/python -m checks.deploy.deployment
+	$(BIN)/python -m checks.deploy.compose --installed
+	$(BIN)/python -m checks.deploy.chart --installed --tls --ipv6 --zones
+	$(BIN)/python -m checks.deploy.chart_zones
 
 vm-check: $(VENV)/.test
 	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-arm
-	$(BIN)/python -m checks.virtual_machine
+	$(BIN)/python -m checks.deploy.virtual_machine
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))
@@ -232,7 +232,7 @@ spread: setup
 	$(BIN)/python -m bench.spread
 
 mutants: $(VENV)/.test
-	nice -n 15 $(BIN)/python -m checks.mutants
+	nice -n 15 $(BIN)/python -m checks.mutation.mutants
 
 clean:
 	rm -rf $(VENV) .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis

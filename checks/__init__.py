@@ -1,1 +1,1 @@
-"""Programs that check correctness. Each exits with 1 if a promise is broken."""
+"""Programs that check correctness. Each exits with 1 if a promise is broken. README.md lists them."""

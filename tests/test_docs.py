@@ -10,7 +10,13 @@ from scripts.generate_reference import cli_page
 
 ROOT = Path(__file__).parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
-PAGES = [*sorted(ROOT.glob("*.md")), ROOT / "examples" / "README.md", ROOT / "tests" / "traps.md", *MANUAL]
+PAGES = [
+    *sorted(ROOT.glob("*.md")),
+    ROOT / "checks" / "README.md",
+    ROOT / "examples" / "README.md",
+    ROOT / "tests" / "traps.md",
+    *MANUAL,
+]
 RULE_INDEX = ROOT / "docs" / "internals" / "protocol.md"
 RULE_PAGES = sorted((ROOT / "docs" / "internals" / "protocol").glob("*.md"))
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")

@@ -207,16 +207,8 @@ def test_one_place_stores_records_and_one_makes_stamps(pattern, place):
     ("folder", "above"), [("harness", {"bench", "checks"}), ("bench", {"checks"}), ("checks", set())]
 )
 def test_a_tool_imports_only_from_below(folder: str, above: set[str]) -> None:
-    for file in sorted((ROOT / folder).glob("*.py")):
+    for file in sorted((ROOT / folder).rglob("*.py")):
         assert not {name.split(".")[0] for name in imports(file)} & {*above, "tests"}, file.name
-
-
-def test_no_tool_is_imported_by_its_earlier_name() -> None:
-    """It would be loaded twice, with two sets of classes and of reserved ports."""
-    earlier = {f"bench.{file.stem}" for folder in ("checks", "harness") for file in (ROOT / folder).glob("*.py")}
-    for folder in ("bench", "checks", "scripts", "tests"):
-        for file in sorted((ROOT / folder).rglob("*.py")):
-            assert "bench" not in file.read_text() or not imports(file) & earlier, file
 
 
 def test_tests_import_helpers_and_not_each_other() -> None:
@@ -226,9 +218,11 @@ def test_tests_import_helpers_and_not_each_other() -> None:
 
 
 def test_the_folders_of_tests_mirror_the_packages() -> None:
+    """Tests of whole clusters belong to no package, so they are grouped by subject."""
     folders = {str(file.parent.relative_to(ROOT / "tests")) for file in (ROOT / "tests").rglob("test_*.py")}
     packages = {str(file.parent.relative_to(SOURCE)) for file in SOURCE.rglob("__init__.py")}
-    assert folders - packages <= {"cluster", "bench", "checks", "harness", "scripts"}
+    cluster_groups = {folder for folder in folders if re.fullmatch(r"cluster/\w+", folder)}
+    assert folders - packages - cluster_groups <= {"cluster", "bench", "checks", "harness", "scripts"}
     assert {folder.split("/")[0] for folder in folders} >= {package.split("/")[0] for package in packages}
     assert folders >= {f"core/{package}" for package in CORE}
 

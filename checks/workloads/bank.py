@@ -1,6 +1,6 @@
 """A bank: transfers and audits, and their history, which an outside checker has to accept.
 
-The checker is Porcupine (checks/bank_checker). It looks for one serial order of all steps that respects real time.
+The checker is Porcupine (checks/workloads/bank_checker). It looks for one serial order of all steps that respects real time.
 
 Each transfer also writes a *receipt*: a new key with the balances that it has seen. At the end, the receipts tell what has become
 of the transfers with an unknown outcome. So the checker need not try each of them both ways.
@@ -30,7 +30,7 @@ BUSY_ACCOUNTS = 5  # half of the time, a transfer takes one of these, so that st
 AMOUNT_MAX = 50
 AUDIT_PAUSE_S, GROUP_AUDIT_PAUSE_S = 0.5, 0.1  # an audit across groups is far dearer
 SET_ACCOUNTS = 4  # of a bank by SETs
-SOURCE = Path(__file__).resolve().parents[1] / "bank_checker"
+SOURCE = Path(__file__).resolve().with_name("bank_checker")
 CHECKER = SOURCE.parents[1] / "build" / "bank-checker"
 TRANSFER = """
 local from, to = redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])
@@ -43,7 +43,7 @@ READ = "return redis.call('MGET', unpack(KEYS))"
 
 @dataclass(frozen=True)
 class Step:
-    """As checks/bank_checker/main.go reads it. An audit has all accounts, and no amount."""
+    """As checks/workloads/bank_checker/main.go reads it. An audit has all accounts, and no amount."""
 
     began_ns: int
     ended_ns: int

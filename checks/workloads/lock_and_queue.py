@@ -10,7 +10,7 @@ from itertools import count
 import redis
 from harness.ledger import is_unknown
 
-from checks.locks import Holder, Result, judge
+from checks.consistency.locks import Holder, Result, judge
 from checks.workloads.workload import Workload
 
 LOCK_S, HELD_S = 6.0, 0.05

@@ -7,7 +7,7 @@ import pytest
 from bench import cost_gate as gate
 from bench.cost import check_replies
 from bench.cost_rows import encoded
-from checks.releases import RELEASES
+from checks.upgrades.releases import RELEASES
 
 
 @pytest.fixture

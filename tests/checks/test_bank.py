@@ -1,4 +1,4 @@
-"""What checks.bank finds by itself, and the history that it gives to its outside checker."""
+"""What checks.consistency.bank finds by itself, and the history that it gives to its outside checker."""
 
 import pytest
 from checks.workloads.bank import Bank, Step, Transfer, steps_of, wrong_receipts

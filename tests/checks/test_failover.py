@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from checks import failover
+from checks.faults import failover
 
 pytestmark = pytest.mark.cluster
 

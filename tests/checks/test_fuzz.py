@@ -1,4 +1,4 @@
-"""The short form of checks/fuzz.py, and the proof that it finds faults."""
+"""The short form of checks/fuzzing/fuzz.py, and the proof that it finds faults."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import re
 from pathlib import Path
 
 import pytest
-from checks import fuzz
-from checks.decoders import DECODERS, MODULES, Decoder
+from checks.fuzzing import fuzz
+from checks.fuzzing.decoders import DECODERS, MODULES, Decoder
 
 from ringwise.core.data import record
 from ringwise.wire import frame

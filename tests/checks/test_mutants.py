@@ -1,4 +1,4 @@
-"""The mutants that `python -m checks.mutants` tries (checks/mutations.py): small mistakes, each of them a program."""
+"""The mutants that checks/mutation/mutations.py makes: small mistakes, each of them a program."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import sys
 from types import FunctionType
 from typing import Any
 
-from checks.mutants import FILES, ROOT, SOURCE, TESTS, reasons
-from checks.mutations import mutants_of
+from checks.mutation.mutants import FILES, ROOT, SOURCE, TESTS, reasons
+from checks.mutation.mutations import mutants_of
 
 SMALL = '''
 LIMIT = 3
@@ -86,7 +86,9 @@ def test_reasons_are_of_functions_that_are_there() -> None:
 
 
 def test_a_mutant_that_no_test_runs_survives(tmp_path) -> None:
-    program = f"import checks.mutants as m, pathlib; m.MEMORY = pathlib.Path({str(tmp_path)!r}); exit(m.main())"
+    program = (
+        f"import checks.mutation.mutants as m, pathlib; m.MEMORY = pathlib.Path({str(tmp_path)!r}); exit(m.main())"
+    )
     options = [
         "core/rate_limit.py",
         "--sample=2",

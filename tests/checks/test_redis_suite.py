@@ -1,7 +1,7 @@
 """Only the listed tests of Redis may fail, and only in the listed way."""
 
 import pytest
-from checks.redis_suite import Expected, results_in, surprises
+from checks.compatibility.redis_suite import Expected, results_in, surprises
 
 PASSED = "[ok]: adds (1 ms)\n" * 99
 LISTED = "[err]: restores in tests/unit/a.tcl\nRESTORE is not served\n"

@@ -3,7 +3,7 @@
 import time
 
 import hiredis
-from checks.soak import GROWTH_MAX, LANES, Line, Sessions, growth
+from checks.load.soak import GROWTH_MAX, LANES, Line, Sessions, growth
 
 
 def test_steady_growth_is_not_flat_but_a_sawtooth_is():

@@ -10,7 +10,7 @@ from io import BytesIO
 
 import click
 import pytest
-from checks.rdb_samples import FILES, OTHER_RECORDS, file_of
+from checks.fuzzing.rdb_samples import FILES, OTHER_RECORDS, file_of
 from harness.servers import free_ports
 from tests.cli.in_process import Site
 from tests.server.rdb_servers import LATER_MS, LIBRARY, PADDED, PROGRAMS, newest, server, server_of  # noqa: F401

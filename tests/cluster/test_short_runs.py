@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from checks.releases import has_history
+from checks.upgrades.releases import has_history
 
 pytestmark = pytest.mark.long
 
@@ -23,8 +23,8 @@ RUNS = {
     "bench.multi --only incrs,jobs --clients 6 --pairs 1 --size 0.2": "| jobs | # | # | # |",
     "bench.contention --only transfers,sets --seconds 1": "| sets | this | # | 0 | # | # | # | # |",
     "bench.cores --processes 1 --connections 3 --requests 50 --pairs 1 --warm-up 0": "| pop | 1 | # | # |",
-    "checks.multis --only races,kills --size 0.02": "| kills | 3 | # | 0 |",
-    "checks.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",
+    "checks.consistency.multis --only races,kills --size 0.02": "| kills | 3 | # | 0 |",
+    "checks.faults.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",
     "bench.outage --keys 200 --sessions 10 --wait-s 2": "| this | # | # | # |",
     "bench.lone_client src --pairs 1 --requests 5": "| WATCH, GET and EXEC | # | # | # | # |",
     "bench.overheads --only pipelines --pairs 1": "| XADD | # µs = # (#) | # µs",
@@ -39,8 +39,8 @@ RUNS = {
     "bench.slow_disk --items 1000 --requests 100 --only ringwise": "| HGET | # (#) | # (#) |",
     "bench.tail src --uses counters --memory small --pairs 1 --seconds 0.2 --items 200": "| # (#) | # (#) | # |",
     "bench.ycsb --no-limit --memory-mb 1 --times 0.5 --seconds 0.1 --systems lsm": "| load | lsm | - | # |",
-    "checks.sync_cost --keys 1000 --cases large --versions now --clients": "| now | # + # + # = # | # | # / # |",
-    "checks.many_nodes --nodes 4 --idle-seconds 0.5": "| 4 | # | # | # | # | # |",
+    "checks.membership.sync_cost --keys 1000 --cases large --versions now --clients": "| now | # + # + # = # | # | # / # |",
+    "checks.membership.many_nodes --nodes 4 --idle-seconds 0.5": "| 4 | # | # | # | # | # |",
 }
 NEEDS = {
     "bench.hot_keys": ["redis-server"],
@@ -49,8 +49,8 @@ NEEDS = {
     "bench.processes": ["redis-benchmark"],
     "bench.pubsub": ["redis-server"],
     "bench.slow_disk": ["cc"],
-    "checks.many_nodes": ["ip"],
-    "checks.machine_kills": ["ip"],
+    "checks.membership.many_nodes": ["ip"],
+    "checks.faults.machine_kills": ["ip"],
     "bench.cores": ["ip"],
 }
 
@@ -85,13 +85,17 @@ def test_both_python_clients_are_measured(shared):
 @pytest.mark.skipif(not has_history(), reason="the earlier release is not in this clone")
 def test_a_join_is_measured():
     """With fewer keys, chance could give the new node a smaller share than the program waits for."""
-    assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1", "now: # keys"))
+    assert all(figures_of("checks.membership.join_speed --keys 12000 --memtable-mb 1", "now: # keys"))
 
 
 @pytest.mark.skipif(not has_history(), reason="the earlier release is not in this clone")
 def test_the_deletion_of_moved_copies_is_measured():
-    assert all(figures_of("checks.drop_speed --megabytes 2 --data large --engines lsm --writes 50", "now: # copies"))
+    assert all(
+        figures_of("checks.membership.drop_speed --megabytes 2 --data large --engines lsm --writes 50", "now: # copies")
+    )
 
 
 def test_a_join_is_measured_with_several_buckets():
-    assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1 --buckets 20", "20 buckets: # keys"))
+    assert all(
+        figures_of("checks.membership.join_speed --keys 12000 --memtable-mb 1 --buckets 20", "20 buckets: # keys")
+    )

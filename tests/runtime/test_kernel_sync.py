@@ -1,4 +1,7 @@
-"""S3: the syncs that clients wait for need no thread. tests/cluster/test_disk_faults.py has real disks that fail or stall."""
+"""S3: the syncs that clients wait for need no thread.
+
+tests/cluster/disks/test_disk_faults.py has real disks that fail or stall.
+"""
 
 import asyncio
 import sys

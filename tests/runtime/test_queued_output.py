@@ -1,4 +1,4 @@
-"""The queue in front of a pipe. tests/cluster/test_stalled_output.py has it in real processes."""
+"""The queue in front of a pipe. tests/cluster/faults/test_stalled_output.py has it in real processes."""
 
 import io
 import logging

@@ -1,4 +1,7 @@
-"""Lookups that are slow, fail or change their answer. tests/cluster/test_dns.py has real nodes and the system's resolver."""
+"""Lookups that are slow, fail or change their answer.
+
+tests/cluster/faults/test_dns.py has real nodes and the system's resolver.
+"""
 
 import asyncio
 import socket

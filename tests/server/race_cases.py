@@ -10,7 +10,7 @@ from __future__ import annotations
 from hashlib import sha1
 from urllib.parse import quote
 
-from checks.rdb_samples import payload_of
+from checks.fuzzing.rdb_samples import payload_of
 from redis.lock import Lock
 
 from ringwise.core.data.types import hyperloglog

@@ -1,4 +1,4 @@
-"""A short form of `python -m checks.killloop`: no appended write is missing after kill -9 (S2, S3, S6)."""
+"""A short form of `python -m checks.durability.killloop`: no appended write is missing after kill -9 (S2, S3, S6)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 
 def kill_loop(fault: str = "") -> subprocess.CompletedProcess[str]:
-    program = f"from checks import killloop\n{fault}\nkillloop.main()"
+    program = f"from checks.durability import killloop\n{fault}\nkillloop.main()"
     arguments = [sys.executable, "-c", program, "--rounds", "12"]
     return subprocess.run(arguments, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
 

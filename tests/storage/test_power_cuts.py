@@ -1,4 +1,4 @@
-"""The short form of checks/power_cuts.py, and the proof that it finds faults."""
+"""The short form of checks/durability/power_cuts.py, and the proof that it finds faults."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import textwrap
 from typing import Any
 
 import pytest
-from checks import power_cuts
+from checks.durability import power_cuts
 
 from ringwise.runtime.kernel_sync import KernelSync, _Context
 from ringwise.storage.log import commitlog, entries

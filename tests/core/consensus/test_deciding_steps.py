@@ -3,7 +3,7 @@
 from itertools import count
 
 import pytest
-from checks.late_races import RACES, lines_of
+from checks.consistency.late_races import RACES, lines_of
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 

@@ -67,7 +67,7 @@ def test_a_fallback_node_is_read_if_owners_are_missing() -> None:
 
 
 def test_a_fallback_node_without_a_copy_does_not_count() -> None:
-    """Unless an owner answers, too (tests/server/test_lone_owner.py). Here the last one goes while it is asked."""
+    """Unless an owner answers, too (tests/server/execute/test_lone_owner.py). Here the last one goes while it is asked."""
     cluster, heard = Cluster(5), Heard()
     (a, b, c), (d, e) = parts(cluster)
     a.put(b"k", b"v", ALL, heard, 0)

@@ -1,4 +1,4 @@
-"""Whom a directory at a new address may join (T9). tests/cluster/test_copies.py has the same with real nodes."""
+"""Whom a directory at a new address may join (T9). tests/cluster/disks/test_copies.py has the same with real nodes."""
 
 import msgspec
 import pytest

@@ -29,7 +29,7 @@ def scenes(node, line):
         yield scene
 
 
-@pytest.mark.found_a_bug  # checks.jobs
+@pytest.mark.found_a_bug  # checks.consistency.jobs
 @pytest.mark.parametrize("line", [POP, MOVE], ids=["pop", "move"])
 @pytest.mark.parametrize("node", ["a", "d"])
 def test_a_pop_has_a_known_outcome_if_a_majority_is_only_late(node, line):

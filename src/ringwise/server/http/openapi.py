@@ -1,6 +1,6 @@
 """The OpenAPI document of a node, derived from the table of routes and the types of their bodies.
 
-`tests/cluster/test_http.py` compares a running node with it.
+`tests/cluster/commands/test_http.py` compares a running node with it.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """Hashes and sorted sets as clients have them; most replies are compared with a real redis-server
-(server/test_differential.py)."""
+(server/commands/test_differential.py)."""
 
 from __future__ import annotations
 

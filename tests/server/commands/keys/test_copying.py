@@ -1,6 +1,6 @@
 """COPY and RENAME: what happens between their steps, and what is told where one of them fails.
 
-Their replies are compared with a real redis-server (server/test_differential.py).
+Their replies are compared with a real redis-server (server/commands/test_differential.py).
 """
 
 from __future__ import annotations

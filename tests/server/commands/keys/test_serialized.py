@@ -10,8 +10,8 @@ from urllib.parse import quote
 import lzf
 import pytest
 import redis
-from checks.fuzz import mutate
-from checks.rdb_samples import PAYLOADS, VALUES, payload_of, repaired
+from checks.fuzzing.fuzz import mutate
+from checks.fuzzing.rdb_samples import PAYLOADS, VALUES, payload_of, repaired
 from tests.server.racing import Racing
 from tests.server.rdb_servers import LATER_MS, PADDED, newest, server  # noqa: F401
 from tests.server.terminals import SharedCluster

@@ -1,6 +1,6 @@
 """Changes with a condition, and the scripts of lock libraries: replies, and what is left under the key.
 
-Replies that Redis 7 has too are also compared with a real redis-server (server/test_differential.py).
+Replies that Redis 7 has too are also compared with a real redis-server (server/commands/test_differential.py).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""RW.INCR, and what it answers; the other counters are compared with a real redis-server (server/test_differential.py)."""
+"""RW.INCR, and what it answers; the other counters are compared with a real redis-server (test_differential.py)."""
 
 from __future__ import annotations
 

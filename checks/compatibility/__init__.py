@@ -1,0 +1,1 @@
+"""Checks of programs and data that come from Redis."""

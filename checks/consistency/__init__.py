@@ -1,0 +1,1 @@
+"""Checks that racing clients get correct answers."""

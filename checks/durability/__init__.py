@@ -1,0 +1,1 @@
+"""Checks that stored data survive crashes, damage and mistakes."""

@@ -1,0 +1,1 @@
+"""Checks of what clients see while nodes fail."""

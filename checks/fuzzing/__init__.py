@@ -1,0 +1,1 @@
+"""Checks that the decoders withstand damaged input."""

@@ -1,0 +1,1 @@
+"""Checks of heavy, long and hostile use."""

@@ -1,0 +1,1 @@
+"""Checks of clusters that grow, shrink and heal."""

@@ -1,0 +1,1 @@
+"""Checks that the tests notice small mistakes in the code."""

@@ -1,0 +1,1 @@
+"""The earlier releases, and checks of the upgrade from them."""

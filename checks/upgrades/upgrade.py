@@ -1,0 +1,319 @@
+"""Upgrades a cluster from the last release, node by node, while clients write: one command that finds any loss.
+
+    python -m checks.upgrades.upgrade [--from RELEASE] [--rate OPERATIONS/S] [--logs DIRECTORY]
+
+Five nodes run the earlier version, which `git archive` takes from the history of this clone. They get keys of all types. Client
+processes (checks.workloads.keys, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
+checks.upgrades.releases change through a node of each version, and have to read as on a lone node that keeps the earlier version.
+Then a client of each node updates the same keys at once, so that updates are forwarded from either version to the other.
+All the time, transfers race in a grouped bucket, on a hash tag and across groups (checks.workloads.bank).
+
+    for each node:  its clients end ─▶ it stops ─▶ the clients of the others go on ─▶ it starts with this version ─▶ new clients
+
+Exits with 1 if a client gets an error, if something acknowledged is lost, if a deleted value is back, or if a key of the earlier
+version reads differently. So it does if members that run the earlier version get a topology that they cannot read (T6).
+A backup has to succeed after each node.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from itertools import permutations
+from pathlib import Path
+from typing import Any
+
+import redis
+from harness import report, servers
+from harness.clients import client_of
+from harness.ledger import Ledger, Operation
+from harness.load import Load
+from harness.servers import Node
+from redis.lock import Lock
+
+from checks.upgrades import releases
+from checks.upgrades.releases import GROUPED_NUMBER, RELEASES, VERSIONS, changes, creations, differences, reads, run
+from checks.workloads.bank import Bank
+from checks.workloads.keys import ClientProcess
+from ringwise import __version__
+from ringwise.admin.node_client import Credentials, NodeClient
+from ringwise.cli.jobs import document_at
+from ringwise.core.cluster.formats import FORMAT
+
+RELEASE = RELEASES[-1]  # the only one that runs beside this version
+NODES = 5
+SHARED_KEYS = 40  # of each kind, so that each node is the first owner of some
+# All clients together make so many operations a second. With the banks, that has to leave two slow cores some idle time: on a
+# saturated machine, requests miss their timeouts whatever the versions are.
+RATE = 120.0
+OPERATIONS_MIN = 100  # by the clients of each node in each phase, however slow the machine
+PHASE_S_MAX = 90.0
+READABLE_S = 30.0
+BANK_PAUSE_S = 0.5  # between two requests of a client
+
+
+class Banks:
+    """Banks whose clients use any of the nodes in `ports`."""
+
+    def __init__(self, ports: list[int]) -> None:
+        self.ports = ports
+        clients = {(port, db): client_of(port, db=db) for port in ports for db in (0, int(GROUPED_NUMBER))}
+
+        def connect(db: int) -> redis.Redis:
+            return clients[random.choice(self.ports), db]
+
+        self._banks = [
+            Bank("grouped bank", partial(connect, int(GROUPED_NUMBER)), "bank", "script"),
+            Bank("bank on a hash tag", partial(connect, 0), "{bank}", "SETs"),
+            Bank("bank across groups", partial(connect, 0), "account", "script", "WATCH", is_one_group=False),
+        ]
+        for bank in self._banks:
+            servers.until(bank.open, f"the {bank.title} is open")
+        self._load = Load([role for bank in self._banks for role in bank.roles], pause_s=BANK_PAUSE_S)
+
+    def leave(self, port: int) -> None:
+        """Returns when no request to this node is under way."""
+        self.ports = [each for each in self.ports if each != port]
+        self._load.drain()
+
+    def stop(self) -> None:
+        self._load.stop()
+
+    def failures(self) -> list[str]:
+        self.stop()
+        for bank in self._banks:
+            bank.finish()
+            bank.judge()
+            # Transfers race, so an EXEC may rightly find that a watched account has changed.
+            if errors := Counter(code for code in bank.outcomes if code and code != "changed"):
+                bank.wrong.append(f"errors of clients: {dict(errors)}")
+        return [f"{bank.title}: {text}" for bank in self._banks for text in bank.wrong]
+
+
+class Upgrade:
+    """The nodes and their clients."""
+
+    def __init__(self, nodes: list[Node], witness: Node, rate: float) -> None:
+        # Contexts name the nodes that wrote, so they differ between two clusters.
+        self.reads = [each for each in reads(RELEASE, "changed:") if " RW." not in each]
+        self._nodes = nodes
+        self._witness = witness
+        self._changes = 0
+        self._rate = rate / len(nodes)
+        self._loads: dict[str, ClientProcess] = {}  # by node
+        self._started = 0
+        self._phases = [(0.0, "the start")]  # Each has its beginning, by the monotonic clock.
+        self._banks = Banks([node.port for node in nodes])
+        self.story = Ledger()
+        self.failures: list[str] = []
+
+    def run(self) -> None:
+        expected = run(self._nodes[0].port, reads(RELEASE, "kept:"))
+        for node in self._nodes:
+            self._start_load(node)
+        self._wait_for_clients()
+        for number, node in enumerate(self._nodes, 1):
+            report.say(f"upgrade {node.name}")
+            self.story.add(self._loads.pop(node.name).stop())
+            self._banks.leave(node.port)
+            self._begin(f"the stop of {node.name}")
+            node.stop()
+            self._begin(f"the absence of {node.name}")
+            self._wait_for_clients()
+            self._begin(f"the start of {node.name}")
+            node.start()
+            servers.until(node.takes_writes, f"{node.name} takes writes")
+            servers.until(lambda: self._command("status").returncode == 0, "status is content")
+            self._start_load(node)
+            self._banks.ports.append(node.port)
+            self._wait_for_clients()
+            self._check_versions(number)
+            self._begin(f"the updates after {node.name}")
+            self._change_keys()
+            self._update_at_once(f"shared{number}:")
+            self._begin(f"the backup after {node.name}")
+            backup = self._command("backup", str(node.data.with_name("backups")))
+            if backup.returncode:
+                self.failures.append(f"backup after {node.name}: {backup.stderr}")
+        self._wait_for_clients()
+        for load in self._loads.values():
+            self.story.add(load.stop())
+        self.failures += self._banks.failures()
+        self._verify(expected)
+
+    def abandon(self) -> None:
+        self._banks.stop()
+        for load in self._loads.values():
+            load.abandon()
+
+    def _begin(self, phase: str) -> None:
+        self._phases.append((time.monotonic(), phase))
+
+    def _timing(self, operation: Operation) -> str:
+        """Returns its outcome, its duration, and the phase in which it ended."""
+        _, phase = max(each for each in self._phases if each[0] <= operation.began_s + operation.seconds)
+        return f"{operation.error or 'answered'} after {operation.seconds:.2f} s, during {phase}"
+
+    def _start_load(self, node: Node) -> None:
+        self._started += 1
+        self._loads[node.name] = ClientProcess("mixed", [node.port], self._rate, f"{node.name}:{self._started}:")
+
+    def _wait_for_clients(self) -> None:
+        """Until the clients of each node have got something done."""
+        starts = {name: load.answered() for name, load in self._loads.items()}
+        servers.until(
+            lambda: all(load.answered() - starts[name] >= OPERATIONS_MIN for name, load in self._loads.items()),
+            f"the clients of {', '.join(starts)} get something done",
+            PHASE_S_MAX,
+        )
+
+    def _command(self, *words: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "ringwise.cli", *words, f"--port={self._nodes[0].port}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    def _check_versions(self, upgraded: int) -> None:
+        older = ", ".join(node.name for node in self._nodes[upgraded:])
+        if not older:
+            servers.until(lambda: all(_format(node) == FORMAT for node in self._nodes), "all have the newest format")
+        elif any(_format(node) != _format(self._witness) for node in self._nodes):
+            self.failures.append(f"{older} run the earlier version, and the topology has another format")
+        status = self._command("status").stdout
+        earlier = VERSIONS[RELEASE]
+        lines = [f"version {__version__}"]
+        if older and earlier != __version__:  # the number is raised only after a release
+            lines.append(f"version {earlier}: {older}")
+        if not all(line in status for line in lines):
+            self.failures.append(f"status does not tell the versions apart:\n{status}")
+
+    def _change_keys(self) -> None:
+        for writer, reader in permutations((self._nodes[0], self._nodes[-1])):
+            self._changes += 1
+            for node in (writer, self._witness):
+                run(node.port, changes(RELEASE, "changed:", self._changes))
+            self.failures += differences(reader.port, run(self._witness.port, self.reads))
+
+    def _update_at_once(self, prefix: str) -> None:
+        keys, names = [f"{prefix}{n}" for n in range(SHARED_KEYS)], [node.name for node in self._nodes]
+        run(self._nodes[0].port, [f"0 SADD {key}:pool {' '.join(names)}" for key in keys])
+        together = threading.Barrier(NODES, timeout=READABLE_S)
+
+        def update(node: Node, key: str) -> list[Any]:
+            me = node.name
+            commands = [f"INCR {key}:count", f"SET {key}:lock {me} NX", f"SPOP {key}:pool", f"HSET {key}:hash {me} 1"]
+            commands += [f"SADD {key}:{me} old", f"DEL {key}:{me}", f"SADD {key}:{me} new"]
+            together.wait()
+            return list(run(node.port, [f"0 {each}" for each in commands]).values())
+
+        def release(node: Node, key: str) -> int:
+            with redis.Redis(port=node.port, socket_timeout=READABLE_S) as client:
+                client.set(f"{key}:released", "token", nx=True)
+                together.wait()
+                return client.register_script(Lock.LUA_RELEASE_SCRIPT)([f"{key}:released"], ["token"])
+
+        expected: dict[str, Any] = {}
+        with ThreadPoolExecutor(NODES) as pool:
+            for key in keys:
+                counts, locks, popped, *others = zip(*pool.map(update, self._nodes, [key] * NODES), strict=True)
+                holders = [name for name, reply in zip(names, locks, strict=True) if reply]
+                in_order = sorted(counts) == list(range(1, NODES + 1)) and set(popped) == set(names)
+                if not in_order or len(holders) != 1 or set(others) != {(1,) * NODES}:
+                    self.failures.append(f"{key}: INCR {counts}, SET NX {locks}, SPOP {popped}, the others {others}")
+                if sum(released := list(pool.map(release, self._nodes, [key] * NODES))) != 1:
+                    self.failures.append(f"{key}: the script that releases a lock has answered {released}")
+                expected |= {f"0 GET {key}:count": str(NODES), f"0 GET {key}:lock": ",".join(holders)}
+                expected |= {f"0 HLEN {key}:hash": NODES, f"0 SMEMBERS {key}:pool": sorted(set(names) - set(popped))}
+                expected |= {f"0 SMEMBERS {key}:{name}": ["new"] for name in names}
+        for node in (self._nodes[0], self._nodes[-1]):
+            self.failures += differences(node.port, expected)
+
+    def _verify(self, expected: dict[str, Any]) -> None:
+        if failed := [each for each in self.story.operations if each.error]:
+            errors = Counter(f"{each.kind} {each.error}" for each in failed)
+            examples = [*self.story.errors[:5], *map(self._timing, failed[:5])]
+            self.failures.append(f"errors of clients: {dict(errors)}: {'; '.join(examples)}")
+        slowest = max(self.story.operations, key=lambda each: each.seconds)
+        report.say(f"the slowest request: {self._timing(slowest)}")
+        wrong = self.story.wrong
+        for node in self._nodes:
+            with client_of(node.port) as client:
+                wrong += Ledger(self.story.keys).lost(client, patience_s=READABLE_S).values()
+                wrong += Ledger(counters=self.story.counters).lost(client).values()
+            wrong += differences(node.port, expected)
+        self.failures += wrong
+
+
+def _format(node: Node) -> int:
+    return document_at(NodeClient("127.0.0.1", node.port, Credentials())).format
+
+
+def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str]) -> Node:
+    port = servers.free_base(1)
+    options = [f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}", f"--data-dir={data}"]
+    witness = Node("witness", port, data, data.with_suffix(".log"), options)
+    stack.callback(witness.stop)
+    witness.start(earlier)
+    servers.until(witness.takes_writes, "the witness takes writes")
+    return witness
+
+
+def work(given: argparse.Namespace, failures: list[str]) -> None:
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-upgrade-")))
+        earlier = releases.check_out(RELEASE, directory / "earlier")
+        data = directory / "data"
+        if given.logs:
+            stack.callback(_keep_logs, data, given.logs)
+        report.say(f"start {NODES} nodes of {RELEASE}")
+        nodes = servers.serve(stack, data, "--memtable-mb", "1", behind=earlier, count=NODES)
+        witness = _start_witness(stack, data / "witness", earlier)
+        for node in (nodes[0], witness):
+            releases.set_up(node.port, RELEASE)
+            run(node.port, creations(RELEASE, "kept:") + creations(RELEASE, "changed:") + changes(RELEASE, "kept:", 1))
+        upgrade = Upgrade(nodes, witness, given.rate)
+        stack.callback(upgrade.abandon)
+        upgrade.run()
+    story = upgrade.story
+    failures += upgrade.failures
+    print(
+        f"{NODES} nodes upgraded from {RELEASE} under {len(story.operations):,} operations, "
+        f"{len(story.keys) + len(story.counters) + len(upgrade.reads):,} keys read back: {len(failures)} failures"
+    )
+    for failure in failures[:10]:
+        print(f"FAILED {failure}")
+
+
+def _keep_logs(data: Path, kept: Path) -> None:
+    kept.mkdir(parents=True, exist_ok=True)
+    for log in data.glob("*.log"):
+        shutil.copy(log, kept)
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m checks.upgrades.upgrade", description=(__doc__ or "").partition("\n")[0]
+    )
+    parser.add_argument("--from", choices=[RELEASE], help="only the last release runs beside this version")
+    parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)s)")
+    parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
+    return parser.parse_args()
+
+
+def main() -> int:
+    failures: list[str] = []
+    code = servers.run_to_the_end(lambda: work(parse(), failures))
+    return code or int(bool(failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,106 @@
+"""`ringwise undo` on real nodes (S13)."""
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+from checks.durability.undo import check_mistake, has_notes, patiently, undo
+from click.testing import CliRunner
+from harness.clients import call
+from harness.trials import Trial
+from tests.cluster.conftest import RINGWISE, until
+
+from ringwise.cli import cli
+from ringwise.runtime.flushed_data import MARGIN_BYTES
+from ringwise.storage.backups.backup import Backup, Snapshot, snapshots_in
+
+
+def test_one_command_undoes_a_flushall(cluster, tmp_path):
+    def run(*words, code=0):
+        return cluster.command(*words, "--port", cluster.port, code=code)
+
+    def ask(bucket, *words):
+        return patiently(lambda: call(cluster.port, *words, db=bucket))
+
+    assert "no flush is kept" in run("undo", code=1)
+    ask(0, "RW.BUCKET", "CREATE", "shop", "ENGINE", "btree", "GROUPED", "yes")
+    ask(0, "RW.BUCKET", "CREATE", "cache", "ENGINE", "memory")
+    ask(0, "RW.BUCKET", "SET", "3", "W", "one")
+    for bucket in (0, 3, "shop", "cache"):
+        ask(bucket, "RW.AT", "all", "SET", "k", str(bucket))
+    ask(0, "FLUSHALL")
+    ask(0, "FLUSHALL")
+    ask(0, "SET", "newer", "1")
+    listed = undo(cluster, "--list")
+    assert [each["bucket"] for each in listed] == ["0", "3", "shop"]
+
+    (tmp_path / "backups").mkdir()
+    run("backup", tmp_path / "backups")
+    backup = Backup([Snapshot(path) for path in snapshots_in(tmp_path / "backups")])
+    assert {row_key[8:] for each in backup.snapshots.values() for _, _, row_key, _ in each.rows()} & {
+        b"k",
+        b"newer",
+    } == {b"newer"}
+
+    line = [RINGWISE, "undo", "--port", str(cluster.port)]
+    done = subprocess.run(line, input="y\n", capture_output=True, text=True, check=True)
+    assert "bring back bucket 0 (about 1 key), bucket 3" in done.stderr and "its 1 other key stayed" in done.stdout
+    assert [ask(bucket, "GET", "k") for bucket in (0, 3, "shop", "cache")] == ["0", "3", "shop", None]
+    logs = (cluster.data / "n1.log").read_text()
+    assert "command='RW.UNDO STAGE" in logs and "command='RW.RESTORE BUCKET flush-" in logs
+
+    cluster.kill(3)
+    # The second flush seems empty, but the member that is down may have had keys of bucket 3 by itself.
+    first, words = listed[0]["flush"], ("--bucket", 3, "--as", 4, "--yes")
+    last = json.loads(ask(0, "RW.UNDO", "LIST"))[-1]["epoch"]
+    for number in ([], [first], [last]):
+        assert "say --partial" in run("undo", *number, *words, code=1)
+    assert f"'ringwise undo {first}'" in run("undo", *words, "--partial") and ask(4, "GET", "k") is None
+    assert "may lack" in run("undo", first, *words, "--partial") and ask(4, "GET", "k") == "3"
+    assert "n3: " in run("undo", "--erase", "--yes", code=1)
+    cluster.start_again(3)
+    assert "n1, n2: it does not keep this flush" in run("undo", "--yes", code=1)
+    run("compact", "n3")
+    assert not [*cluster.data.glob("n*/flushed/*")]
+
+
+def test_an_undo_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
+    def ask(*words):
+        return patiently(lambda: call(cluster.port, *words))
+
+    def failed_undo():
+        result = CliRunner().invoke(cli, ["undo", "--yes", "--port", str(cluster.port)])
+        assert result.exit_code == 1, result.output
+        return result.output
+
+    cluster.kill(3)  # It returns with an older topology than that of the flush.
+    ask("SET", "k", "v")
+    ask("RW.BUCKET", "CREATE", "shop")
+    ask("FLUSHDB")
+    cluster.start_again(3)
+    until(lambda: all(patiently(partial(has_notes, port)) for port in cluster.ports.values()), "the notes of all")
+    (downloads := tmp_path / "downloads").mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(downloads))
+    with monkeypatch.context() as patch:  # The download would fit, but the nodes on this file system would erase.
+        usage = shutil.disk_usage(downloads)._replace(free=MARGIN_BYTES)
+        patch.setattr("shutil.disk_usage", lambda _: usage)
+        assert "set TMPDIR" in failed_undo() and not [*downloads.iterdir()]
+
+    monkeypatch.setattr("ringwise.cli.undo.copy_bucket", Mock(side_effect=KeyboardInterrupt))
+    [command] = re.findall(r"^ +ringwise (restore .*)$", failed_undo(), re.MULTILINE)
+    undo(cluster, "--erase", "--yes")
+    cluster.command(*shlex.split(command))
+    assert ask("GET", "k") == "v"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mistake", ["flush", "drop"])
+def test_all_comes_back_after_crashes_under_load(mistake):
+    with Trial() as trial:
+        *_, kept_as = check_mistake(trial, keys=100, members=500, drops=mistake == "drop")
+    assert not trial.failures and kept_as == {"flush": "links", "drop": "a copy"}[mistake]

@@ -1,0 +1,23 @@
+"""The requests of the live page. tests/cluster/operation/test_live_page.py has the page in a browser."""
+
+import re
+
+from tests.server.http_client import Http, told
+
+
+def test_the_page_loads_nothing_from_elsewhere():
+    answer = Http()("GET", "/live")
+    assert answer.status == 200 and b"follow();" in answer.body
+    assert "default-src 'none'" in answer.headers["Content-Security-Policy"]
+    assert not re.search(rb'(src|href)="(https?:)?//', answer.body)
+
+
+def test_a_binary_key_is_explained():
+    http = Http()
+    http("PUT", "/api/v1/buckets/3/kv/%ff+", b"\xfe")
+    explained = told(http("GET", "/live/key?key=%ff%2b&bucket=3"))
+    assert explained["key"] == {"base64": "/ys="}
+    assert [sibling["value"] for sibling in explained["siblings"]] == [{"base64": "/g=="}]
+    assert told(http("GET", "/live/key?key=%ff%2b"))["siblings"] == []
+    assert told(http("GET", "/live/key"))["error"] == "key_empty"
+    assert told(http("GET", "/live/key?key=k&bucket=none"))["error"] == "no_such_bucket"
