@@ -21,7 +21,7 @@ from harness.trials import Parser, Trial
 from checks.compatibility.library_programs import PROGRAMS
 
 SCENARIOS = Path(__file__).resolve().with_name("library_scenarios")
-BUILD = SCENARIOS.parents[1] / "build" / "libraries"
+BUILD = SCENARIOS.parents[2] / "build" / "libraries"
 SECONDS_MAX = 120  # of one scenario
 
 # With all that they need beyond the extra `test`, so that pip resolves nothing.

@@ -39,7 +39,7 @@ from harness.trials import Parser, Trial
 from checks.compatibility import libraries
 
 APPS = Path(__file__).resolve().with_name("task_queue_apps")
-LIBRARIES = APPS.parents[1] / "build" / "task-queues"
+LIBRARIES = APPS.parents[2] / "build" / "task-queues"
 PACKAGES = "celery[redis]==5.5.3", "redis==5.2.1", "dramatiq==1.18.0", "rq==3.1.0", "arq==0.28.0"
 WORKERS = {
     "celery": "celery -A celery_app worker --concurrency 1 --without-gossip --without-mingle --hostname worker{number}",

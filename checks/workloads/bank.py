@@ -31,7 +31,7 @@ AMOUNT_MAX = 50
 AUDIT_PAUSE_S, GROUP_AUDIT_PAUSE_S = 0.5, 0.1  # an audit across groups is far dearer
 SET_ACCOUNTS = 4  # of a bank by SETs
 SOURCE = Path(__file__).resolve().with_name("bank_checker")
-CHECKER = SOURCE.parents[1] / "build" / "bank-checker"
+CHECKER = SOURCE.parents[2] / "build" / "bank-checker"
 TRANSFER = """
 local from, to = redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])
 redis.call('DECRBY', KEYS[1], ARGV[1])
