@@ -43,8 +43,8 @@ from ringwise.sim.notes import add_note, read_notes
 from ringwise.sim.quorum_pairs import count_stale_reads
 from ringwise.sim.simulator import Report, run
 
-UNCOUNTED_SHARE_MAX = 0.1  # of the histories in which less than half was acknowledged
-GARBAGE_MIN = 200_000  # objects
+UNCOUNTED_SHARE_MAX = 0.1  # A run fails if more histories have too few operations, faults or acknowledgements.
+GARBAGE_MIN = 200_000  # The garbage collector runs after so many allocations.
 SOURCE = Path(__file__).parent.parent
 
 T = TypeVar("T")
@@ -106,8 +106,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def run_one(history: Callable[..., Report], trace: bool, key: str) -> int:
+    """Runs one history, prints its report, and returns the exit code. A trace leaves out the messages that do not contain
+    `key`.
+    """
+
     def write(line: str) -> None:
-        if key in line or ">" not in line:  # only messages have one, between sender and receiver
+        if key in line or ">" not in line:  # Only the line of a message has a ">", between sender and receiver.
             print(line)
 
     report = history(write=write if trace else None)
@@ -116,6 +120,7 @@ def run_one(history: Callable[..., Report], trace: bool, key: str) -> int:
 
 
 def run_many(history: partial[Report], seeds: range, jobs: int, notes: Path | None) -> int:
+    """Runs the history of each seed in `jobs` processes, prints a summary, and returns the exit code."""
     began = time.perf_counter()
     reports = run_all(history, seeds, jobs, notes, f"{history.func.__name__} {history.keywords}")
     seconds = time.perf_counter() - began
@@ -151,9 +156,10 @@ def run_crash_points(every: int, jobs: int, notes: Path | None) -> int:
 def run_all(
     history: Callable[[T], Report], items: Sequence[T], jobs: int, notes: Path | None, options: str
 ) -> list[Report]:
-    """Runs the history of each item, and prints its report. `notes` has the reports of earlier runs, and gets the new ones.
+    """Runs the history of each item in `jobs` processes, prints the new reports, and returns the reports of all items.
 
-    The same code and the same `options` give the same reports.
+    Each new report is appended to the file `notes`. A history is not run again if that file has its report from a run with
+    the same source code and the same `options`.
     """
     code = hashlib.sha256(options.encode())
     for path in sorted(SOURCE.rglob("*.py")):
@@ -175,6 +181,7 @@ def run_all(
 
 
 def run_pairs(seeds: int, jobs: int) -> int:
+    """Counts stale reads for each pair of R and W, and returns the exit code. They must occur exactly where R + W <= 3."""
     pairs = [(r, w) for r in (1, 2, 3) for w in (1, 2, 3)]
     right = True
     with ProcessPoolExecutor(max_workers=jobs) as pool:

@@ -23,8 +23,10 @@ PAUSE_MS = 300.0
 
 
 class MediumSnapshot(Snapshot):
+    """One node's share of a backup: a copy of the durable records of a simulated machine."""
+
     def __init__(self, medium: Medium, node: NodeId, document: Document) -> None:
-        """Verifies all rows and pages, as a node does. Raises DataLost."""
+        """Copies the records, and verifies all rows and pages, as a real node does. Raises DataLost if any is damaged."""
         self._medium = Medium()
         self._medium.write(medium.records.items())
         verification = Verification(self.open())
@@ -40,6 +42,8 @@ class MediumSnapshot(Snapshot):
 
 
 class Backups:
+    """Plays an operator who takes one backup of the cluster, and keeps it in `backup`."""
+
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
         self._rng = rng
@@ -47,7 +51,7 @@ class Backups:
         self.began_ms = self.ended_ms = 0.0
 
     def back_up(self) -> Steps:
-        """Tries until a backup succeeds. The operator reaches every node that runs, also in a partition."""
+        """Attempts a backup again and again until one succeeds. The operator reaches every running node, even in a partition."""
         while self.backup is None:
             yield "", PAUSE_MS
             documents = [node.topology.document for node in self._cluster.nodes if node.topology.document]
@@ -55,6 +59,10 @@ class Backups:
                 yield from self._attempt(documents[0])
 
     def _attempt(self, document: Document) -> Steps:
+        """Takes a snapshot of each member in turn, and sets `backup` if all snapshots succeed.
+
+        Gives up if a member is down or paused at the start, restarts meanwhile, or has another epoch than `document`.
+        """
         cluster = self._cluster
         machines = [cluster.machine(member.name) for member in document.members]
         nodes = {each: each.node for each in machines if each.node and not each.paused}
@@ -83,13 +91,13 @@ class Backups:
 
 
 def restore(backup: Backup, cluster: Cluster) -> None:
-    """Fills a cluster that was never written to."""
+    """Restores a backup into a cluster that was never written to."""
     load(backup, cluster)
     cluster.change_buckets(partial(end_restore, backup=NAME))
 
 
 def load(backup: Backup, cluster: Cluster) -> None:
-    """A restore without its last step."""
+    """Begins a restore and loads the records of the backup into their owners, but does not end the restore."""
     saved = SavedBuckets.of(backup.document)
     cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
     records = list(records_in(backup))

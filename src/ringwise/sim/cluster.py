@@ -33,8 +33,10 @@ REPLACE_PAUSE_MS = 400.0  # between two requests to replace a lost node
 
 
 class Cluster:
+    """The machines and the network of one history, with the record of what happens on them."""
+
     def __init__(self, scenario: Scenario, rng: random.Random, write: Callable[[str], None] | None = None) -> None:
-        """`write` gets the lines of the trace."""
+        """Builds the machines of the scenario, without starting them. `write` is called with each line of the trace."""
         self.scheduler = scheduler = Scheduler()
         self.trace = Trace(lambda: scheduler.now_ms, write)
         self.timer_gap_ms = scenario.timer_gap_ms
@@ -42,7 +44,7 @@ class Cluster:
         witness = Witness if scenario.witnessed else NoWitness
         self.witness = witness(lambda: scheduler.now_ms, collection=scenario.collection)
         self.history = History()
-        self.violations: list[Violation] = []  # that were noticed when they happened
+        self.violations: list[Violation] = []  # violations that were noticed at once, and not by a later check
         self.config = NodeConfig(
             step_pause_ms=0,
             memtable_bytes=scenario.memtable_bytes,
@@ -86,22 +88,24 @@ class Cluster:
         for machine in self.machines[scenario.nodes :]:
             machine.spare = True
         self._documents: dict[int, bytes] = {}  # by epoch
-        self.replica_sets: dict[int, list[Replicas]] = {}  # by epoch, and by slot; if members change
-        self.epochs: dict[str, list[tuple[float, int]]] = defaultdict(list)  # by machine: when it got which
+        self.replica_sets: dict[int, list[Replicas]] = {}  # the owners by epoch and slot; only if members can change
+        self.epochs: dict[str, list[tuple[float, int]]] = defaultdict(
+            list
+        )  # by machine: (time, epoch) of each new topology
         self._members_change = scenario.spares > 0
 
     def documents(self) -> list[Document]:
-        """All that any node has had, by epoch."""
+        """Returns every cluster document that any node has installed, one for each epoch."""
         return [Document.decode(data) for data in self._documents.values()]
 
     @property
     def members(self) -> list[Machine]:
-        """The machines of members, and those that are about to become one."""
+        """Returns the machines that are members of the cluster, or are about to join it."""
         return [machine for machine in self.machines if not machine.spare]
 
     @property
     def nodes(self) -> list[WitnessedNode]:
-        """The nodes of the machines that are up."""
+        """Returns the nodes of the machines that are up."""
         return [machine.node for machine in self.machines if machine.node is not None]
 
     def machine(self, name: str) -> Machine:
@@ -126,11 +130,16 @@ class Cluster:
         return are_up and not self.network.blocked
 
     def counted_by(self, operation: Operation, names: Iterable[str]) -> list[str]:
-        """Those of these machines that the level of the operation counts."""
+        """Returns the names of the machines that count towards the operation's quorum: at a local level, only those in its
+        data centre.
+        """
         return [name for name in names if operation.datacenter in ("", self.machine(name).datacenter)]
 
     def replicas(self, key: bytes) -> dict[str, bytes]:
-        """The record that each owner has, in memory or on disk, by its name."""
+        """Returns the encoded record that each owner of a key has in memory or on disk, by the name of the machine.
+
+        The record is b"" if the owner has none. Each member that is down is listed with b"", whether it owns the key or not.
+        """
         slot = slot_of(key)
         records: dict[str, bytes] = {}
         for machine in self.members:
@@ -148,26 +157,32 @@ class Cluster:
         return records
 
     def differences(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, str]]:
-        """The keys of which owners have different records, and the checksum at each owner."""
+        """Yields each key whose owners have different records, with a text that lists the checksum at each owner."""
         for key in keys:
             checksums = {name: record[:CHECKSUM_BYTES].hex() for name, record in sorted(self.replicas(key).items())}
             if len(set(checksums.values())) > 1:
                 yield key, ", ".join(f"{name} {checksum or 'nothing'}" for name, checksum in checksums.items())
 
     def ask(self, machine: Machine, request: Callable[[Callable[[object], None]], None]) -> None:
-        """Make a request that has to succeed, and wait for its answer."""
+        """Runs a request on a machine, and lets virtual time pass until the request calls back.
+
+        Raises AssertionError if the answer is an exception, or does not come within ASK_TIMEOUT_MS.
+        """
         answers: list[object] = []
         machine.input(request, answers.append)
         if not self.scheduler.run_until(lambda: answers, ASK_TIMEOUT_MS, 5) or isinstance(answers[0], Exception):
             raise AssertionError(f"{machine.name} answers {answers}")
 
     def change_buckets(self, change: Callable[[Document], Document | None]) -> None:
-        """Change the buckets of a healthy cluster, and wait until all nodes know it."""
+        """Applies a change to the buckets of a healthy cluster, and waits until all nodes have the new epoch."""
         self.ask(self.machines[0], partial(self.nodes[0].change_buckets, change))
         self.scheduler.run_until(lambda: len({node.topology.epoch for node in self.nodes}) == 1, ASK_TIMEOUT_MS)
 
     def ask_to_replace(self, lost: Machine) -> None:
-        """Ask all other nodes to replace a lost one (T4). They may refuse, so callers ask until the machine is a member."""
+        """Asks every other running node to replace the lost machine (T4).
+
+        The nodes may refuse, so callers repeat the call until the machine is a member again.
+        """
         for machine in self.machines:
             if machine is not lost and machine.node is not None and not machine.paused:
                 machine.input(machine.node.replace, lost.name, lambda _: None)
@@ -175,6 +190,7 @@ class Cluster:
     # Machines report here.
 
     def topology_installed(self, machine: Machine, topology: Topology) -> None:
+        """Records that a machine has a new topology. Two different documents of one epoch are a violation."""
         document = topology.document
         assert document is not None
         self.trace.event(machine.name, f"has the topology of epoch {document.epoch}")
@@ -189,6 +205,7 @@ class Cluster:
                 ]
 
     def member_changed(self, machine: Machine, node: NodeId, before: State, after: State) -> None:
+        """Traces that gossip on `machine` has changed the state of a member. Records it if a running node is called dead."""
         member = next((each for each in self.machines if each.node is not None and each.node.id == node), None)
         name = node.hex() if member is None else member.name
         self.trace.event(machine.name, f"calls {name} {after.name.lower()}, and not {before.name.lower()} any more")

@@ -18,6 +18,8 @@ CLIENT_LATENCY_MS = 0.2
 
 
 class Client(Protocol):
+    """What a connection needs of the simulated client at its end."""
+
     number: int
     open: deque[list[Operation]]
 
@@ -41,6 +43,8 @@ class Process(Protocol):
 
 
 class Connection:
+    """Carries bytes between a simulated client and a real `Session` on a node, with a small delay in each direction."""
+
     def __init__(self, machine: Process, scheduler: Scheduler, client: Client, kind: type[Session] = Session) -> None:
         self._kind = kind
         self._machine = machine
@@ -74,7 +78,7 @@ class Connection:
     # The node's end.
 
     def _input(self, call: Callable[..., None], *arguments: Any) -> None:
-        """The client's data and its end are for this process alone, not for the one after a restart."""
+        """Runs a call in the process that accepted the connection. Drops the call if that process has ended since."""
         if self._machine.life == self._life:
             self._machine.input(call, *arguments)
 
@@ -102,7 +106,7 @@ class Connection:
             self._serve(self._session.receive, data)
 
     def _serve(self, call: Callable[..., None], *arguments: Any) -> None:
-        """Run a part of the session. Meanwhile the node knows which deletes may be its work."""
+        """Runs a call of the session. Meanwhile the node sees this client's pending deletes, so that it can record their dots."""
         node = self._machine.node
         if node is not None:
             node.deletes = self._deletes
@@ -132,7 +136,7 @@ class Connection:
             self._machine.connections.remove(self)
 
     def end(self, reason: str) -> None:
-        """The node ends the connection. The data that it wrote before still arrive."""
+        """Ends the connection from the node's side. The data that the node has already written still reach the client."""
         self._deliver(self._disconnect, reason)
 
     def _disconnect(self, reason: str) -> None:
@@ -141,5 +145,6 @@ class Connection:
             self._client.disconnected(self, reason)
 
     def _deliver(self, call: Callable[..., None], *arguments: Any) -> None:
+        """Schedules a call on the client's side, after the latency and after all calls that were scheduled earlier."""
         self._last_ms = max(self._last_ms, self._scheduler.now_ms + CLIENT_LATENCY_MS)
         self._scheduler.at(self._last_ms, call, *arguments)

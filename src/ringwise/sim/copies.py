@@ -42,6 +42,8 @@ ALARMS = {"member_outdated", "member_duplicated", "cluster_forked"}
 
 
 class CopySimulation(Simulation):
+    """A history in which a disk is put back, cloned or moved. The nodes must recognise each copy, and raise no false alarm."""
+
     def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
         rng = random.Random(seed)
         scenario = Scenario(NODES, spares=NODES, hints=True, collection=True, witnessed=False, timer_gap_ms=50.0)
@@ -90,6 +92,7 @@ class CopySimulation(Simulation):
     # -- what the operator does
 
     def _take_image(self, machine: Machine) -> DiskImage:
+        """Returns a snapshot of a machine's disk. Half of the time, the process is stopped for the snapshot and started again."""
         if self._rng.random() < 0.5:
             machine.stop()
             self._expect(lambda: not machine.up, f"{machine.name} does not stop")
@@ -99,7 +102,10 @@ class CopySimulation(Simulation):
         return image
 
     def _disturb(self) -> None:
-        """Other faults happen, and one node is in a crash loop, in which the power fails while it saves its marks."""
+        """Injects random faults, and meanwhile crashes and restarts one member up to five times.
+
+        If the scenario has power failures, the power also fails while that member saves its disk marks.
+        """
         rng = self._rng
         now_ms = self._scheduler.now_ms
         nemesis = Nemesis(self.cluster, rng, self.scenario.power, FAULTS, self._members)
@@ -115,7 +121,10 @@ class CopySimulation(Simulation):
         nemesis.mend()
 
     def _move(self, old: Machine) -> None:
-        """The old machine may vanish without a word, so that its links stand for a while."""
+        """Moves the disk of a member to a spare machine, and checks that the member gets its links back without an alarm.
+
+        The old machine may vanish silently, so that its links seem to be up for a while.
+        """
         new = self._spares[0]
         others = [each for each in self._members if each is not old]
         if self._rng.random() < 0.5:
@@ -132,6 +141,7 @@ class CopySimulation(Simulation):
         self._check_alarms()
 
     def _run_copies(self, originals: list[Machine], images: list[DiskImage]) -> None:
+        """Starts machines on the disk images, sends them commands, checks that they do no harm, and shuts them down."""
         rng = self._rng
         copies = originals if self.kind == "restored" else self._spares[: len(images)]
         self._members = [each for each in self._members if each not in copies]
@@ -197,6 +207,7 @@ class CopySimulation(Simulation):
     # -- helpers
 
     def _ask(self, machine: Machine, keys: list[bytes], words: str, level: str = "all") -> list[Operation]:
+        """Sends the command `words` for each key, and returns the finished operations. Raises AssertionError if any fails."""
         operations = Pipeline(self.cluster, machine, [(key, words, level) for key in keys]).operations
         self._expect(lambda: all(each.outcome != "open" for each in operations), f"{words} gets no answer")
         if failed := [each.describe() for each in operations if each.outcome != "ok"]:
@@ -208,7 +219,9 @@ class CopySimulation(Simulation):
         return len(nodes) == len(self._members) and all(a.is_up(b.id) for a in nodes for b in nodes)
 
     def _has_value(self, record: bytes) -> bool:
-        """A power cut may bring back a tombstone that was dropped."""
+        """Returns whether a record holds a live value. A tombstone counts as no value, since a power cut may bring a dropped
+        one back.
+        """
         return bool(record) and not is_dead(record, self.cluster.nodes[0].wall_ms)
 
     def _are_collected(self) -> bool:
@@ -226,4 +239,5 @@ class CopySimulation(Simulation):
 
 
 def run_copies(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    """Runs the history of a seed in which a disk is put back, cloned or moved, and returns its report."""
     return CopySimulation(seed, write).run_and_report()

@@ -52,7 +52,11 @@ SCENARIO = Scenario(
 
 
 class CrashPoint(NamedTuple):
-    """Where a machine loses power: at its durable step of this number. Without a machine, there is no crash."""
+    """The moment at which a machine loses power during a change of the members.
+
+    `step` numbers the moments right before and right after the machine's durable writes, from 1. If `machine` is empty,
+    nothing crashes.
+    """
 
     change: str
     machine: str = ""
@@ -63,7 +67,9 @@ class CrashPoint(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> CrashPoint:
-        """Raises ValueError."""
+        """Parses "change:machine:step", or the name of a change alone. Raises ValueError for an unknown change or a bad
+        number.
+        """
         change, machine, step = [*text.split(":"), "", "0"][:3]
         if change not in CHANGES:
             raise ValueError(f"the changes are {', '.join(CHANGES)}")
@@ -71,13 +77,13 @@ class CrashPoint(NamedTuple):
 
 
 class MemberChange(Simulation):
-    """One change of the members, while a client reads and writes."""
+    """A history with one change of the members and at most one power failure, while a client reads and writes."""
 
     def __init__(self, point: CrashPoint, write: Callable[[str], None] | None = None) -> None:
         super().__init__(SEED, replace(SCENARIO, nodes=CHANGES[point.change][0]), random.Random(SEED), write)
         self.name = str(point)
         self.command = f"python -m ringwise.sim --crash-point {point}"
-        self.steps: dict[str, int] = {}  # until the change is over, by machine; not of one that has lost power
+        self.steps: dict[str, int] = {}  # the number of crash points that each machine passed, unless it lost power
         self._point = point
 
     def run(self) -> None:
@@ -156,7 +162,10 @@ def run_point(point: CrashPoint, write: Callable[[str], None] | None = None) -> 
 
 
 def crash_points(change: str, every: int = 1) -> list[CrashPoint]:
-    """Every so many-th crash point of a change, which has no violation without a crash."""
+    """Runs a change without a crash to count its durable steps, and returns its crash points: one in `every`.
+
+    The run without a crash must have no violation.
+    """
     whole = MemberChange(CrashPoint(change))
     report = whole.run_and_report()
     assert not report.violations, str(report)

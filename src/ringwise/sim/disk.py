@@ -36,15 +36,15 @@ class TornDisk:
     """The `Disk` of a simulated machine. It outlives the processes of the machine."""
 
     def __init__(self, rng: random.Random, at_step: Callable[[], None] = lambda: None) -> None:
-        """`at_step` is called right before and right after each durable step: a synced or replaced file."""
+        """Creates an empty disk. `at_step` is called right before and right after each sync or replacement of a file."""
         self._rng = rng
         self._at_step = at_step
         self._files: dict[str, _Content] = {}
         self._replacements: dict[str, int] = {}  # how often each file was replaced
-        self._removed: dict[str, _Content] = {}  # since the directory was last synced
+        self._removed: dict[str, _Content] = {}  # files that were removed since the directory was last synced
         self._life = 0  # the number of the present process: files of earlier ones cannot write
-        self.crash_at_append = 0  # 1: the next append is cut short, and ends the process. 0: none
-        self.crash_at_overwrite = 0  # It does the same for an overwrite, and cuts the power.
+        self.crash_at_append = 0  # If it is n > 0, the nth next append is cut short, and ends the process.
+        self.crash_at_overwrite = 0  # If it is n > 0, the power fails in the middle of the nth next overwrite.
         self.fail_appends = False
         self.fail_syncs = False
 
@@ -110,12 +110,15 @@ class TornDisk:
         self._replacements = dict(other._replacements)
 
     def process_died(self) -> None:
-        """All bytes of finished appends are kept."""
+        """Makes the files that the dead process had opened unwritable. All bytes that it had appended are kept."""
         self._life += 1
         self.crash_at_append = 0
 
     def lose_blocks(self, block_bytes: int) -> None:
-        """Call it before `power_lost`: the disk wrote unsynced blocks in any order, so some of them have zeros or noise."""
+        """Overwrites some unsynced blocks with zeros or noise, as on a disk that writes blocks in any order.
+
+        Call it before `power_lost`.
+        """
         rng = self._rng
         for _, content in sorted(self._files.items()):
             share = rng.random() ** 2
@@ -126,7 +129,11 @@ class TornDisk:
                     content.bytes[start:end] = bytes(end - start) if rng.random() < 0.5 else rng.randbytes(end - start)
 
     def power_lost(self) -> None:
-        """Of the unsynced bytes of each file, a prefix is left, and perhaps noise behind it."""
+        """Simulates a power failure: each file keeps a random prefix of its unsynced bytes, perhaps followed by zeros or
+        noise.
+
+        A file that was removed since the directory was last synced may come back.
+        """
         self.process_died()
         rng = self._rng
         for name, content in sorted(self._removed.items()):
@@ -189,4 +196,4 @@ class TornFile:
             raise OSError(9, "the process that opened the file has died")
 
     def close(self) -> None:
-        """There is nothing to release: the disk keeps the bytes."""
+        """Does nothing, since the disk keeps the bytes and there is nothing to release."""

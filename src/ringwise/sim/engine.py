@@ -42,12 +42,14 @@ class Medium:
         return self._keys
 
     def record(self, key: bytes) -> bytes:
-        """With its pages; b"" if there is none."""
+        """Returns the record under a storage key, or b"" if there is none. A record that is stored in pages can read its
+        pages.
+        """
         stored = self.records.get(key, b"")
         return ModelEngine(self).pages.opened(key, stored) if is_head(stored) else stored
 
     def pages(self, key: bytes) -> list[bytes]:
-        """The storage keys of those that a head needs, up to the first damaged one."""
+        """Returns the storage keys of the pages of a large record, up to the first damaged page. Other records have no pages."""
         snapshot = snapshot_in(self.record(key))
         if snapshot is None:
             return []
@@ -58,11 +60,11 @@ class Medium:
         return [snapshot.prefix + child[:NUMBER_BYTES] for child in children if isinstance(child, bytes)]
 
     def opened(self) -> dict[bytes, bytes]:
-        """The same for all keys."""
+        """Returns all records by their storage keys, as `record` returns them. Pages are not listed by themselves."""
         return {key: self.record(key) for key in self.records if not is_page(key)}
 
     def write(self, records: Iterable[tuple[bytes, bytes]]) -> None:
-        """Put records under their keys. An empty record removes the key."""
+        """Stores records under their keys. An empty record removes the key."""
         for key, record in records:
             rows = self.summaries if key.startswith(SUMMARY_KEYS) else self.records
             if record:
@@ -72,7 +74,7 @@ class Medium:
         self._keys = None
 
     def damage(self, key: bytes) -> None:
-        """Flip a bit of a stored record (S4)."""
+        """Flips a bit of a stored record, so that its checksum fails (S4)."""
         record = self.records[key]
         self.records[key] = record[:-1] + bytes([record[-1] ^ 1])
 
@@ -81,9 +83,11 @@ class ModelEngine:
     """The `Engine` of a simulated process."""
 
     def __init__(self, medium: Medium, is_cached: bool = False, on_step: Callable[[], None] = lambda: None) -> None:
-        """`is_cached`: the event loop may read the rows of all buckets, and not only those of `btree`.
+        """Opens an engine on a medium.
 
-        `on_step` is called before and while it removes the rows of dropped slots. It may cut the power (crash_points.py).
+        With `is_cached`, the event loop may read the rows of all buckets directly, and not only the rows of `btree` buckets.
+        `on_step` is called before and while the engine removes the rows of dropped slots, and may cut the power
+        (crash_points.py).
         """
         self._on_step = on_step
         self._medium = medium
@@ -94,7 +98,7 @@ class ModelEngine:
         self.damage.add_lost(medium.lost)
         self.fail_reads = False
         self.fail_flushes = False
-        self.behind = False  # with its own work: `busy` says so
+        self.behind = False  # Makes `busy` true, as if compactions were behind.
 
     @property
     def position(self) -> int:
@@ -120,7 +124,10 @@ class ModelEngine:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """Four times the page cache has the record, and then four times it has not."""
+        """Returns a record without a worker, or None if the caller has to read it in a worker.
+
+        It imitates a page cache by answering four calls, and then returning None for the next four.
+        """
         if not (self._is_cached or is_btree_row(key[2:])):
             return None
         self._asked_now += 1
@@ -193,7 +200,7 @@ class ModelEngine:
         return len({key[:2] for key in dropped})
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        """There is nothing to do: `drop` has given the space back."""
+        """Does nothing, since `drop` has already given the space back."""
 
     def salvage(self) -> None:
         medium = self._medium
@@ -203,7 +210,7 @@ class ModelEngine:
         medium.bad_blocks, medium.lost, self.damage.tables = [], self.damage.lost, frozenset()
 
     def check_blocks(self, start: bytes, end: bytes, error: type[Exception] = BlockDamaged) -> None:
-        """Raises the error if a bad block has keys with start <= key < end."""
+        """Raises `error`, and notes the damage, if a bad block covers any key with start <= key < end."""
         for number, block in enumerate(self._medium.bad_blocks):
             if start < block.end and block.start < end:
                 self.damage.tables |= {number}
@@ -213,7 +220,7 @@ class ModelEngine:
         return not (self._medium.records or self.damage.lost)
 
     def close(self) -> None:
-        """There is nothing to release: the medium keeps the records."""
+        """Does nothing, since the medium keeps the records and there is nothing to release."""
 
     def _check_reads(self) -> None:
         if self.fail_reads:
@@ -246,7 +253,7 @@ class _Iterator:
 
 
 class ModelWriter:
-    """One flush. Its records are on the medium after `finish`."""
+    """Collects the records of one flush, which reach the medium all at once in `finish`."""
 
     def __init__(self, engine: ModelEngine, medium: Medium) -> None:
         self._engine = engine

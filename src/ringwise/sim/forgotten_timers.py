@@ -1,4 +1,4 @@
-"""No protocol has work for which it has set no timer (core/timers.py)."""
+"""Checks that no protocol of a node has work for which it has set no timer (core/timers.py)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,11 @@ from ringwise.core.node import Node
 
 
 def forgotten_timers(node: Node) -> list[str]:
-    """Between two turns: the timers that are not set, although they would send, store or wait for something."""
+    """Returns the names of a node's timers that are not set, although they would send, store or wait for something if they
+    ran.
+
+    Call it only between two turns.
+    """
 
     def effects() -> object:
         outboxes = [len(link.outbox) for link in node.peers.links.values()]
@@ -17,7 +21,10 @@ def forgotten_timers(node: Node) -> list[str]:
 
 
 def has_forgotten_phase(node: Node) -> bool:
-    """After a turn: whether something is left for its end, although no phase is asked for (core/turn_end.py)."""
+    """Returns whether a node has work queued for the end of a turn, but has not asked for the phase that does the work.
+
+    Call it after a turn, when True means a bug (core/turn_end.py).
+    """
     journal = node._shared.journal
     replica = node.replica
     batches = (

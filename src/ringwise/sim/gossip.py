@@ -37,14 +37,16 @@ COLUMNS = {
 
 class Detection(NamedTuple):
     seconds: float
-    rounds: float  # the same in probe intervals
+    rounds: float  # the time of the detection in probe intervals
     datagrams: float  # of each node in a second of the quiet time
-    bytes: float  # the same
+    bytes: float  # sent by each node in a second of the quiet time
     false_deaths: int
 
 
 def detect(nodes: int, seed: int, preset: Preset, loss: float, quiet_ms: float) -> Detection:
-    """Measure the traffic of a quiet time, and then how long the others take to notice a death."""
+    """Measures the gossip traffic of a quiet cluster. Then kills a node, and measures how long all others take to call it
+    dead.
+    """
     net = GossipNetwork(nodes, seed, preset, loss=loss)
     net.run(quiet_ms)
     node_seconds = nodes * quiet_ms / 1000
@@ -73,7 +75,7 @@ class Disturbance(NamedTuple):
 
 
 def disturb(nodes: int, seed: int, preset: Preset, loss: float, run_ms: float) -> Disturbance:
-    """Let nodes pause at random. None of them dies."""
+    """Pauses random nodes for `run_ms`, and counts the pauses, the refuted suspicions and the nodes falsely called dead."""
     net = GossipNetwork(nodes, seed, preset, loss=loss)
     ready_ms = dict.fromkeys(net.ids, 0.0)
     pauses = 0
@@ -95,7 +97,7 @@ def disturb(nodes: int, seed: int, preset: Preset, loss: float, run_ms: float) -
 
 
 def row(nodes: int, seeds: int, preset: Preset, loss: float, quiet_ms: float, run_ms: float) -> list[str]:
-    """One line of the table."""
+    """Runs both experiments for each seed with a cluster of this size, and returns the cells of one row of the table."""
     detections = [detect(nodes, seed, preset, loss, quiet_ms) for seed in range(seeds)]
     disturbances = [disturb(nodes, seed, preset, loss, run_ms) for seed in range(seeds)]
     figures = (

@@ -38,6 +38,8 @@ def address_of(index: int, host: str = "") -> Address:
 
 
 class GossipNetwork:
+    """Runs the gossip protocol of many members on a virtual clock and a network that can lose packets."""
+
     def __init__(
         self,
         nodes: int,
@@ -49,7 +51,7 @@ class GossipNetwork:
         warm: bool = True,
         kind: Callable[..., Membership] = Membership,
     ) -> None:
-        """Start so many members. `warm`: each knows all others, as after a long quiet time."""
+        """Starts `nodes` members. With `warm`, each member already knows all others, as after a long quiet time."""
         self.rng = random.Random(f"gossip {seed}")
         self.preset = preset
         self.loss = loss
@@ -61,8 +63,8 @@ class GossipNetwork:
         self.slow_ms: dict[NodeId, float] = {}  # by receiver: additional latency
         self.ids = [node_id(index) for index in range(nodes)]
         self.listed = {node: address_of(index) for index, node in enumerate(self.ids)}  # as the topology has them
-        self.members: dict[NodeId, Membership] = {}  # those that run
-        self.homes: dict[NodeId, Address] = {}  # their real addresses
+        self.members: dict[NodeId, Membership] = {}  # the members that run
+        self.homes: dict[NodeId, Address] = {}  # the address at which each member really listens
         self._kind = kind
         self._early_syncs = not warm  # members compare everything with others when they start
         self._paused: dict[NodeId, list[bytes]] = {}  # the packets that wait for each
@@ -109,7 +111,7 @@ class GossipNetwork:
         self._take_output(observer, self.members[observer])
 
     def part(self, one: list[NodeId], other: list[NodeId], *, both: bool = True) -> None:
-        """Block the packets from `one` to `other`, and back if `both`."""
+        """Blocks the packets from the members in `one` to the members in `other`, and with `both` also the reverse direction."""
         self.cut.update((a, b) for a in one for b in other)
         if both:
             self.part(other, one, both=False)
@@ -118,25 +120,25 @@ class GossipNetwork:
         self._scheduler.at(at_ms, action)
 
     def run(self, milliseconds: float, until: Callable[[], bool] | None = None) -> bool:
-        """Let time pass, and return True as soon as `until` holds. It is checked every ten milliseconds."""
+        """Lets virtual time pass. Returns True as soon as `until` holds, which is checked every 10 ms, and otherwise False."""
         if until is not None:
             return self._scheduler.run_until(until, milliseconds, TICK_MS)
         self._scheduler.run(self.now_ms + milliseconds)
         return False
 
     def all_think(self, node: NodeId, state: State) -> bool:
-        """Whether all other members that run give the node this state."""
+        """Returns whether all other running members see the node in this state."""
         return all(member.state(node) == state for observer, member in self.members.items() if observer != node)
 
     def whole(self) -> bool:
-        """Whether all members that run call each other alive."""
+        """Returns whether all running members see each other as alive."""
         return all(self.all_think(node, State.ALIVE) for node in self.members)
 
     def deaths(self) -> list[Seen]:
         return [seen for seen in self.seen if seen.change.after == State.DEAD]
 
     def _make_acquainted(self) -> None:
-        """Give all members the same knowledge, as if each had compared with one that knows all."""
+        """Tells each member that all members are alive, and discards the messages that this news would cause."""
         updates = [Update(node, GENERATION, State.ALIVE, self.homes[node]) for node in self.ids]
         payloads = [encode(Sync(sender, updates, True)) for sender in updates[:2]]
         for node, member in self.members.items():
@@ -149,7 +151,7 @@ class GossipNetwork:
 
     def _tick(self, node: NodeId, time_ms: float) -> None:
         if self._tick_ms.get(node) != time_ms:
-            return  # there is an earlier one now
+            return  # An earlier tick has replaced this tick.
         del self._tick_ms[node]
         if node not in self._paused:
             self.members[node].handle_timer(self.now_ms)
@@ -174,7 +176,9 @@ class GossipNetwork:
         self._take_output(node, member)
 
     def _take_output(self, node: NodeId, member: Membership) -> None:
-        """After each call of a member: note its changes, send its packets, and plan its next tick."""
+        """Records a member's changes of state, sends its packets and schedules its next tick. It runs after each call to a
+        member.
+        """
         if member.changes:
             self.seen.extend(Seen(self.now_ms, node, change) for change in member.changes)
             member.changes.clear()

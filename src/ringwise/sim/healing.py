@@ -42,6 +42,8 @@ REPAIRS = 2
 
 
 class HealingSimulation(Simulation):
+    """A history in which the cluster has to heal a long failure without an operator, while clients write."""
+
     def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
         rng = random.Random(seed)
         self.kind = KINDS[seed % len(KINDS)]
@@ -92,7 +94,7 @@ class HealingSimulation(Simulation):
     # -- what happens
 
     def _strike(self, victims: list[Machine]) -> list[Machine]:
-        """Returns the machines that may be given up."""
+        """Injects the history's main fault, and returns the machines that healing is allowed to give up because of it."""
         rng = self._rng
         machines = self.cluster.machines
         others = [each for each in machines if each not in victims]
@@ -125,7 +127,7 @@ class HealingSimulation(Simulation):
         return victims
 
     def _cut(self, side: Sequence[Machine]) -> None:
-        """At the end, the machines come back one after another."""
+        """Cuts these machines off from all others for LONG_MS, and then heals the network."""
         outside = [each.name for each in self.cluster.machines if each not in side]
         names = [each.name for each in side]
         self.cluster.network.block({*product(names, outside), *product(outside, names)})
@@ -133,7 +135,10 @@ class HealingSimulation(Simulation):
         self.cluster.network.heal()
 
     def _stand_still(self) -> None:
-        """One machine was down before, and is the last to come back."""
+        """Crashes one machine, and pauses all others for much longer than the healing delay.
+
+        Then resumes the others, lets one clock jump ahead for a moment, and restarts the crashed machine last.
+        """
         last, *others = self._rng.sample(self.cluster.machines, len(self.cluster.machines))
         last.crash(self.scenario.power)
         self._expect(lambda: all(node.peers.dead for node in self.cluster.nodes), "gossip misses a death")
@@ -156,6 +161,7 @@ class HealingSimulation(Simulation):
         nemesis.mend()
 
     def _write(self) -> None:
+        """Sends one SET or DEL through a random machine, and schedules the next. Also restarts the nodes that ended as copies."""
         rng = self._rng
         if not self._is_writing:
             return
@@ -188,7 +194,10 @@ class HealingSimulation(Simulation):
             self._violate("given up", ", ".join(wrong))
 
     def _check_keys(self) -> None:
-        """A `DEL` that has found no key has deleted nothing."""
+        """Checks that each acknowledged SET has three copies, and that each deleted key is gone with its tombstone.
+
+        It runs repairs first. A `DEL` that found no key has deleted nothing, so its key is not checked.
+        """
         self._expect(lambda: all(each.outcome != "open" for each in self._last.values()), "a write gets no answer")
         known = {key: each for key, each in self._last.items() if each.outcome == "ok"}
         kept = [key for key, each in known.items() if each.call[0] == b"SET"]
@@ -222,4 +231,5 @@ class HealingSimulation(Simulation):
 
 
 def run_healing(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    """Runs the history of a seed in which the cluster heals without an operator, and returns its report."""
     return HealingSimulation(seed, write).run_and_report()

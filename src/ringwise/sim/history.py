@@ -42,34 +42,34 @@ class Operation:
 
     number: int
     client: int
-    node: str  # to which the client is connected
+    node: str  # the node to which the client is connected
     kind: str
     key: bytes
     level: str
     r: int  # how many owners the read needs, if it promises to meet earlier writes; else 0
     w: int
     began_ms: float
-    value: bytes = b""  # that it writes; unique in its history, so it identifies the write
+    value: bytes = b""  # the value that it writes, which is unique in the history and so identifies the write
     command: str = ""
     ended_ms: float = 0.0
     outcome: Outcome = "open"
     error: str = ""
     result: bytes | None = None  # the value of a `get`, the old value of an `update`, the sum of an increment
     siblings: list[bytes] = field(default_factory=list)  # of an `inspect`; or the members of a collection
-    context: bytes = b""  # that it passes on
-    new_context: bytes = b""  # that the reply has
+    context: bytes = b""  # the causal context that the client sends
+    new_context: bytes = b""  # the causal context in the reply
     amount: int = 0  # of an increment: a bit of its own, so that the sum shows which increments count
     sequence: int = 0  # of an increment that can be repeated
     bucket: int = 0  # of a flush
-    call: tuple[
-        bytes, ...
-    ] = ()  # on a linearizable key, or in a mixed history: the command without the key, and its reply
+    # On a linearizable key, or in a mixed history, these are the command without its key, and the reply.
+    call: tuple[bytes, ...] = ()
     reply: Any = None
     dot: Dot | None = None  # of a delete, which has no value to identify it
     sloppy_w: int = 0  # So many machines have to store a SET for which a fallback node has counted.
     datacenter: str = ""  # at a local level: the one whose owners count
 
     def end(self, now_ms: float, reply: object) -> None:
+        """Records the time of the reply, and the outcome that follows from the reply."""
         self.ended_ms = now_ms
         if isinstance(reply, Exception):
             self.error = str(reply)
@@ -79,11 +79,15 @@ class Operation:
             self.reply = reply
 
     def shares_owners(self, other: "Operation") -> bool:
-        """Whether the quorums of the two are counted among the same owners, or one has a majority everywhere (R10)."""
+        """Returns whether the quorums of both operations are counted among the same owners.
+
+        That is so if both count in the same data centre or in the whole cluster, or if either needs a majority in every data
+        centre (R10).
+        """
         return self.datacenter == other.datacenter or not {self.level, other.level}.isdisjoint(("each_quorum", "all"))
 
     def meets(self, write: "Operation") -> bool:
-        """Whether its read has an owner in common with the write."""
+        """Returns whether the read quorum of this operation must overlap with the quorum of the write (R + W > N)."""
         return self.r + write.w > N and self.shares_owners(write)
 
     @property
@@ -92,11 +96,11 @@ class Operation:
 
     @property
     def values(self) -> list[bytes]:
-        """All values that the reply shows."""
+        """Returns all values that the reply shows: the siblings, and the result if there is one."""
         return self.siblings if self.result is None else [*self.siblings, self.result]
 
     def before(self, other: "Operation") -> bool:
-        """Whether it was acknowledged before the other one was sent."""
+        """Returns whether this operation was acknowledged before `other` was sent."""
         return self.outcome == "ok" and self.ended_ms < other.began_ms
 
     def __str__(self) -> str:
@@ -149,7 +153,7 @@ class Scan:
 
 @dataclass(slots=True)
 class Death:
-    """A node called another one dead, which ran at that moment."""
+    """Records that one node called another node dead, although the other node was running."""
 
     observer: str
     member: str
@@ -159,7 +163,7 @@ class Death:
 
 @dataclass(slots=True)
 class Flush:
-    """A flush that was not refused. It takes effect between the two times, if at all."""
+    """A FLUSHDB or FLUSHALL that was not refused. It takes effect between the two times, if at all."""
 
     began_ms: float
     ended_ms: float
@@ -167,7 +171,7 @@ class Flush:
 
 
 class Flushes:
-    """The flushes of a bucket."""
+    """The FLUSHDB and FLUSHALL commands of a history that may have emptied one bucket."""
 
     def __init__(self, operations: list[Operation], bucket: int) -> None:
         sent = [operation for operation in operations if operation.kind == "flush" and operation.outcome != "refused"]
@@ -182,9 +186,10 @@ class Flushes:
                 self.all.append(Flush(flush.began_ms, ended_ms, flush.outcome == "ok"))
 
     def may_remove(self, write: Operation, later: Operation) -> bool:
-        """Whether a flush may have removed the write before the later operation ended.
+        """Returns whether a flush may have removed the write before the operation `later` ended.
 
-        A write that less than a majority acknowledged may be void from the start, on a node that had not heard of the flush (T5).
+        Even an earlier flush may remove a write that less than a majority acknowledged, because the write may have gone to a
+        node that had not heard of the flush (T5).
         """
         return any(
             flush.began_ms < later.ended_ms and (flush.ended_ms > write.began_ms or write.w <= N // 2)
@@ -192,7 +197,9 @@ class Flushes:
         )
 
     def must_remove(self, write: Operation, later: Operation) -> bool:
-        """Whether a flush began after the write was acknowledged, and was acknowledged before the later operation began."""
+        """Returns whether an acknowledged flush lies wholly between the end of the write and the start of the operation
+        `later`.
+        """
         return any(
             flush.acknowledged and write.ended_ms < flush.began_ms and flush.ended_ms < later.began_ms
             for flush in self.all
@@ -201,6 +208,8 @@ class Flushes:
 
 @dataclass(slots=True)
 class History:
+    """All that clients did and saw in one run, and the faults that limit what was promised to them."""
+
     operations: list[Operation] = field(default_factory=list)
     scans: list[Scan] = field(default_factory=list)
     faults: int = 0
@@ -211,7 +220,7 @@ class History:
     emptied_ms: list[float] = field(default_factory=list)  # when a machine lost its disk
     removed: bool = False  # a dead member was removed, with its data
     members_changed: bool = False
-    copies_changed: bool = False  # N was another one for a while
+    copies_changed: bool = False  # The number of copies differed from N for a while.
     merge_failures_ms: list[float] = field(default_factory=list)
     deaths: list[Death] = field(default_factory=list)
     skews_ms: list[int] = field(default_factory=list)  # how far off clocks were set
@@ -219,12 +228,12 @@ class History:
 
     @property
     def clock_difference_ms(self) -> int:
-        """The greatest difference between two clocks at any time."""
+        """Returns an upper bound for the difference between any two clocks during the history."""
         skews_ms = [0, *self.skews_ms]
         return max(skews_ms) - min(skews_ms)
 
     def with_fallbacks(self) -> Iterator[Operation]:
-        """The operations for which a fallback node may have counted (R2)."""
+        """Yields the operations whose sloppy quorum may have counted a fallback node in place of an owner (R2)."""
         times: defaultdict[bytes, list[float]] = defaultdict(list)
         for key, time_ms in self.fallbacks:
             times[key].append(time_ms)
@@ -234,7 +243,10 @@ class History:
                 yield operation
 
     def weaken_promises(self) -> None:
-        """Leave only the promises that hold after what happened."""
+        """Lowers the outcome, R and W of operations to what is still promised after the faults of this history.
+
+        Lost disks, damaged records, changes of the members or of N, and fallback nodes each weaken some promises.
+        """
         for operation in self.operations:
             # A write that less than a majority acknowledged may have been on the one lost disk or damaged record alone (T4, S4).
             lost = operation.key in self.damaged or any(operation.began_ms < time_ms for time_ms in self.emptied_ms)
@@ -253,5 +265,5 @@ class History:
             operation.r = operation.w = 0  # its quorum need not meet others (R2)
 
     def in_order(self, from_ms: float, to_ms: float) -> bool:
-        """Whether each link kept the order of its frames all that time, as TCP does."""
+        """Returns whether every link delivered its frames in order, as TCP does, during the whole of this period."""
         return not any(begin <= to_ms and from_ms <= end for begin, end in self.disorder)

@@ -63,10 +63,12 @@ class _Key:
     first_write: str
     second_write: str
     first: Operation | None = None
-    second: Operation | None = None  # This is its last try.
+    second: Operation | None = None  # the latest attempt at the second write
 
 
 class ImpatientSimulation(Simulation):
+    """A history in which clients give up a write and write the key again through another node. The second write must win."""
+
     def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
         rng = random.Random(seed)
         scenario = Scenario(nodes=3 if seed % 4 == 0 else 5, hints=True, repairs=True, witnessed=False)
@@ -121,7 +123,7 @@ class ImpatientSimulation(Simulation):
         self._pass(HEAL_MS / 2)
 
     def _new_keys(self) -> tuple[list[_Key], list[Machine]]:
-        """Returns keys that have the same owners, and these in their order."""
+        """Returns KEYS new keys that all have the same owners, and those owners in the order of their preference list."""
         keys = (self._new_key() for _ in count())
         owners = self.cluster.owners(self._bucket, next(keys).name)
         chosen = [*islice((key for key in keys if self.cluster.owners(self._bucket, key.name) == owners), KEYS)]
@@ -166,13 +168,19 @@ class ImpatientSimulation(Simulation):
             key.first = self._send(machine, key, key.first_write, timeout_ms, partial(self._write_again, key, machine))
 
     def _draw_timeout_ms(self, machine: Machine) -> float:
-        """Returns a timeout for which the promise holds. A node cannot tell a short pause from a delay on the way, and an owner
-        cannot hear of a close over a link that has failed."""
+        """Returns a random timeout for a client of this machine, long enough that a write which is given up must not win
+        later.
+
+        Short pauses and failing links need a long timeout. A node cannot tell a short pause from a delay in the network, and
+        an owner cannot learn over a failed link that the client has closed its connection.
+        """
         if machine in self._short_pauses:
             return max(LONG_TIMEOUTS_MS)
         return self._rng.choice(LONG_TIMEOUTS_MS if self._links_fail else SHORT_TIMEOUTS_MS + LONG_TIMEOUTS_MS)
 
     def _read_and_overwrite(self, key: _Key) -> None:
+        """Reads the key through any node, and sends the second write if the reply shows the first write."""
+
         def overwrite() -> None:
             if reading.reply == b"old" and machine.up:
                 key.second = self._send(machine, key, key.second_write, ROUND_MS, lambda: None)
@@ -182,14 +190,20 @@ class ImpatientSimulation(Simulation):
             reading = self._send(machine, key, "GET", ROUND_MS, overwrite)
 
     def _write_again(self, key: _Key, last: Machine, tries: int = 0) -> None:
-        """Sends the second write through another node, until one of the two is acknowledged."""
+        """Sends a key's second write through another machine than `last`, unless either write is already acknowledged.
+
+        It tries up to TRIES_MAX times.
+        """
         is_done = any(each is not None and each.outcome == "ok" for each in (key.first, key.second))
         if not is_done and tries < TRIES_MAX and (machine := self._any_machine(last)) is not None:
             again = partial(self._scheduler.after, 100.0, self._write_again, key, machine, tries + 1)
             key.second = self._send(machine, key, key.second_write, max(LONG_TIMEOUTS_MS), again)
 
     def _send(self, machine: Machine, key: _Key, words: str, timeout_ms: float, then: Callable[[], None]) -> Operation:
-        """Calls `then` after the reply, or after the client has given up."""
+        """Sends a command on a new connection, and returns its operation.
+
+        Calls `then` after the reply, or shortly after the client has given up at `timeout_ms`.
+        """
 
         def give_up() -> None:
             if client.operations[0].ended_ms == 0:
@@ -216,4 +230,5 @@ class ImpatientSimulation(Simulation):
 
 
 def run_impatient(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    """Runs the history of a seed in which clients give up writes and repeat them elsewhere, and returns its report."""
     return ImpatientSimulation(seed, write).run_and_report()

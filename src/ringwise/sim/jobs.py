@@ -23,7 +23,7 @@ from ringwise.sim.small_ring import small_ring
 
 FAULTS, QUEUES = 3, 3  # of a history
 WORK_MS, BURST_MS = 4_500.0, 5.0  # from the start of a fault
-TAKES, BURST_TAKES = 24, 6  # of each key in these times
+TAKES, BURST_TAKES = 24, 6  # commands on each key within WORK_MS, and within BURST_MS
 JOBS = [b"job%d" % number for number in range(FAULTS * (TAKES + BURST_TAKES))]
 _NAMES = [job.decode() for job in JOBS]
 _LIST = "RPUSH " + " ".join(_NAMES), "LRANGE 0 -1"
@@ -45,6 +45,8 @@ COUNTERS = "INCR", "WATCH @; GET @; MULTI; INCR @; EXEC"
 
 
 class JobSimulation(Simulation):
+    """A history in which workers take jobs from queues and increment counters, while one owner at a time is away."""
+
     def __init__(self, seed: int, write: Callable[[str], None] | None = None, machines: bool = False) -> None:
         rng = random.Random(seed)
         scenario = Scenario(nodes=5, hints=True, repairs=True, witnessed=False)
@@ -61,7 +63,10 @@ class JobSimulation(Simulation):
             self._run()
 
     def _run(self) -> None:
-        """All keys have the same first owner, which gets what other nodes forward. Most faults hit that one."""
+        """Fills the queues, lets workers take jobs during several faults, and checks the results.
+
+        All keys have the same first owner, to which other nodes forward their commands. Most faults hit that owner.
+        """
         rng = self._rng
         operations = self.history.operations
         names = (f"{self._bucket}:queue:{number}".encode() for number in count())
@@ -80,7 +85,9 @@ class JobSimulation(Simulation):
             self.violations += check_jobs([each for each in operations if each.key == key], jobs, self._was_away)
 
     def _work(self, takes: dict[bytes, str], victim: Machine) -> None:
-        """One fault, until all nodes reach each other again."""
+        """Crashes or cuts off the victim, sends each key's command in `takes` many times, and waits until the cluster has
+        recovered.
+        """
         cluster = self.cluster
         scheduler = self._scheduler
         rng = self._rng
@@ -117,4 +124,5 @@ class JobSimulation(Simulation):
 
 
 def run_jobs(seed: int, write: Callable[[str], None] | None = None, machines: bool = False) -> Report:
+    """Runs the history of a seed in which workers take jobs during faults, and returns its report."""
     return JobSimulation(seed, write, machines).run_and_report()

@@ -21,7 +21,7 @@ class MemoryLink:
         self.outbox: list[bytes] = []
         self.wire: list[bytes] = []  # frames that were sent, and wait to be carried
         self.up = True
-        self.full = False  # its buffer
+        self.full = False  # The send buffer is full.
         self.read = FrameReader(decode).feed  # makes messages of the bytes that were sent from here
 
     def pair_with(self, other: Self) -> None:

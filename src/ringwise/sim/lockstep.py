@@ -26,7 +26,10 @@ S = TypeVar("S", bound="Store")
 
 
 class LockstepCluster(ABC, Generic[S]):
-    """The members of a document, all linked. `links[a, b]` has the requests of a to b, and `back[a, b]` their answers."""
+    """A cluster of real nodes in one process, whose turns, messages and clocks move only when a test moves them.
+
+    All members are linked. `links[a, b]` carries the requests from a to b, and `back[a, b]` carries the answers.
+    """
 
     def __init__(self, document: Document, config: NodeConfig | None = None) -> None:
         self.now_ms = 1000.0
@@ -47,7 +50,7 @@ class LockstepCluster(ABC, Generic[S]):
 
     @abstractmethod
     def new_store(self, member: Member) -> S:
-        """An empty store."""
+        """Returns an empty store for the member."""
 
     def new_slices(self) -> Slices:
         return Slices()
@@ -68,7 +71,10 @@ class LockstepCluster(ABC, Generic[S]):
         return node
 
     def restart(self, node: Node, peer_port: int) -> Node:
-        """A new run of a node a moment later, at another port; it has no links, and others know nothing of it yet."""
+        """Restarts a node with its old store at another peer port, one millisecond later, and returns the new node.
+
+        The new node has no links, and the other nodes know nothing of it yet.
+        """
         for other in self.nodes:
             if other is not node:
                 self.cut(node, other)
@@ -81,7 +87,7 @@ class LockstepCluster(ABC, Generic[S]):
         return self.nodes[index]
 
     def die(self, number: int) -> Node:
-        """A node and all its links are no more."""
+        """Removes the node at index `number` with its store and links, tells the others that it has stopped, and returns it."""
         dead = self.nodes[number]
         for other in self.nodes:
             if other is not dead:
@@ -93,7 +99,10 @@ class LockstepCluster(ABC, Generic[S]):
         return dead
 
     def start_empty(self, number: int, old: Member) -> Node:
-        """A node of that name with an empty store, in no cluster yet, with links to all."""
+        """Starts and returns a node with the name of `old`, a new id and an empty store, at index `number`.
+
+        The node has links to all other nodes, but has not joined the cluster yet.
+        """
         member = msgspec.structs.replace(old, id=bytes([old.id[0] + 100]) * 6)
         store = self.new_store(member)
         node = self._node(member, Topology(), store)
@@ -122,13 +131,15 @@ class LockstepCluster(ABC, Generic[S]):
         a.link_up(link)
 
     def cut(self, a: Node, b: Node) -> None:
-        """Breaks both links between two nodes; what was on the wire is lost."""
+        """Breaks both connections between two nodes. The frames that were on their way are lost."""
         for x, y in ((a, b), (b, a)):
             self.close_end(x, self.back[y.id, x.id])
             self.close_end(x, self.links[x.id, y.id])
 
     def close_end(self, node: Node, link: MemoryLink) -> None:
-        """The node finds that its end of a connection was closed from afar."""
+        """Takes a node's end of a connection down, as if the peer had closed it. Tells the node if it had dialled the
+        connection.
+        """
         link.up = False
         if link is self.links[node.id, link.peer]:
             node.link_down(link)
@@ -136,20 +147,21 @@ class LockstepCluster(ABC, Generic[S]):
     # Turns, frames and time.
 
     def begin(self, node: Node) -> None:
-        """A turn of a node, whose clock is right."""
+        """Begins a turn of a node at the cluster's current time."""
         node.begin(self.wall_ms, self.now_ms)
 
     def step(self, node: Node) -> None:
+        """Ends the current turn of a node, and begins its next turn."""
         node.end_turn()
         self.begin(node)
 
     def carry(self, link: MemoryLink) -> None:
-        """The peer gets what is on this wire. Its turn stays open."""
+        """Delivers the frames that were sent on a link to the peer, without ending the peer's turn."""
         for message in link.take():
             self.by_id[link.peer].receive(link.other, message)
 
     def deliver(self) -> bool:
-        """Carries what is on the wires; True if there was anything."""
+        """Delivers all datagrams, and the frames on all links that are up. Returns whether anything was delivered."""
         moved = self.deliver_datagrams()
         for links in (self.links, self.back):
             for link in links.values():
@@ -159,7 +171,9 @@ class LockstepCluster(ABC, Generic[S]):
         return moved
 
     def deliver_datagrams(self) -> bool:
-        """Between nodes that have a link; what is sent to others is lost."""
+        """Delivers the pending gossip datagrams, and returns whether any arrived. Between nodes without a working link they
+        are lost.
+        """
         moved = False
         for node in self.nodes:
             if not node.liveness.datagrams:
@@ -174,6 +188,7 @@ class LockstepCluster(ABC, Generic[S]):
         return moved
 
     def run(self) -> None:
+        """Ends turns and delivers messages until no node sends anything more. No time passes."""
         for node in self.nodes:
             self.step(node)
         while self.deliver():
@@ -181,6 +196,7 @@ class LockstepCluster(ABC, Generic[S]):
                 self.step(node)
 
     def pass_time(self, ms: float) -> None:
+        """Advances the clocks, runs the timers that are due, and delivers messages until the cluster is quiet."""
         self.now_ms += ms
         self.wall_ms += int(ms)
         for node in self.nodes:

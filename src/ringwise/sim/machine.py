@@ -55,7 +55,7 @@ JOIN_PAUSE_MS = 300.0
 STOP_TIMEOUT_MS = 5_000.0
 SLICE_MS = 1.0
 SLICE_PAUSE_MS = 2.0
-AUDIT_RUNS = 16  # of the timers, between two searches for one that should be set
+AUDIT_RUNS = 16  # The search for forgotten timers happens once in so many runs of the timers.
 CLOCK_READ_MS = 0.01
 PAUSE_MS_MAX = 2_000.0  # gossip promises not to call a process dead that pauses for so long (core/gossip/presets.py)
 PORTS = 9379, 7379, 8379  # The first process of a host has these for peers, clients and HTTP.
@@ -84,7 +84,7 @@ class World(Protocol):
 
 @dataclass(slots=True)
 class Countdown:
-    """Runs `action` at the last of so many events: replies to clients, sends to peers, or durable steps (sim/disk.py)."""
+    """Runs `action` when `remaining` more events of one kind have happened on a machine, such as replies to clients."""
 
     event: str  # "reply", "send", "step"; or "action": any input or output
     remaining: int
@@ -101,7 +101,9 @@ class DiskImage:
 
 
 class VirtualMerger:
-    """Runs merge functions, and lets some of them fail. The real one has a process for them (runtime/merging.py)."""
+    """Runs a bucket's merge function in the simulator, and lets some calls fail. Real nodes use a subprocess
+    (runtime/merging.py).
+    """
 
     names = (FUNCTION,)
 
@@ -118,6 +120,8 @@ class VirtualMerger:
 
 
 class Machine:
+    """A simulated machine: a disk that survives crashes, and the process of a real node that runs on it."""
+
     def __init__(
         self,
         world: World,
@@ -130,9 +134,10 @@ class Machine:
         datacenter: str = "",
         host: str = "",
     ) -> None:
-        """`seed`: the machine to join. The one that is its own seed founds the cluster.
+        """Creates a machine that is down. `seed` names the machine to join; a machine that is its own seed founds the
+        cluster.
 
-        Several of them may share a `host`. They then stand for the processes of one machine, and some faults hit them all.
+        Several machines may share a `host`. They then stand for the processes of one server, and some faults hit them all.
         """
         self.world = world
         self.name = name
@@ -162,7 +167,7 @@ class Machine:
         self._reset()
 
     def _reset(self) -> None:
-        """Forget the state of a process that ended."""
+        """Resets all state that belongs to a process and does not survive its end."""
         self.clients = Clients()
         self.connections: list[Connection] = []
         self.paused = False
@@ -185,12 +190,12 @@ class Machine:
 
     @property
     def node(self) -> WitnessedNode | None:
-        """The node, while its process runs."""
+        """Returns the node while its process runs, and otherwise None."""
         return self._node if self.up else None
 
     @property
     def complete(self) -> bool:
-        """Whether it is a member that has all its data, and knows of no change of the members."""
+        """Returns whether the node runs, is a member with all its data, and knows of no change of the members in progress."""
         node = self.node
         if node is None or node.id not in node.topology.members or node.topology.bootstrapping:
             return False
@@ -198,7 +203,7 @@ class Machine:
 
     @property
     def away_ms(self) -> float:
-        """When it was last down, or had paused for so long that others may call it dead."""
+        """Returns the last time at which the process started, or had been paused for so long that others may call it dead."""
         now_ms = self.world.scheduler.now_ms
         return now_ms if self.paused and now_ms - self._paused_ms > PAUSE_MS_MAX else self._away_ms
 
@@ -214,31 +219,35 @@ class Machine:
         self._run(self._boot)
 
     def stop(self) -> None:
-        """Stop the process as SIGTERM does: it finishes its work, and then marks the end of its log."""
+        """Begins a clean shutdown, as SIGTERM does: the node finishes its work, and records where its log ends."""
         if self.up and not self.paused:
             self._run(self._stop)
 
     def crash(self, power: bool) -> None:
+        """Kills the process. With `power`, the disk also loses unsynced data, even if the machine is already down."""
         if self.up:
             self._end("killed", power)
         elif power:
             self.disk.power_lost()
 
     def lose_disk(self, seed: str) -> None:
-        """Kill the process and empty its disk. The next process asks `seed` to join."""
+        """Kills the process and empties the disk. The next process asks the machine `seed` to let it join."""
         if self.up:
             self._end("killed, its disk is lost", False)
         self.disk, self.medium = TornDisk(self._rng, partial(self.count_down, "step")), Medium()
         self.seed, self.member_name, self.runs_copy = seed, self.name, False
 
     def image(self) -> DiskImage:
-        """Take a snapshot of the disk, also while the process runs."""
+        """Returns a snapshot of all that the machine stores. The process may be running."""
         disk = TornDisk(self._rng)
         disk.copy_from(self.disk)
         return DiskImage(self.member_name, disk, copy.deepcopy(self.medium))
 
     def put_back(self, image: DiskImage, seed: str, is_copy: bool = True) -> None:
-        """Kill the process, and give the machine the disk of an image, which may be that of another machine."""
+        """Kills the process, and replaces the disk with an image, which may come from another machine.
+
+        `is_copy` says that the node is expected to end because its directory is a copy (T9).
+        """
         self.lose_disk(seed)
         self.disk.copy_from(image.disk)
         self.medium = copy.deepcopy(image.medium)
@@ -247,7 +256,7 @@ class Machine:
         self.spare = False
 
     def join(self, seed: str) -> None:
-        """Start a spare machine with an empty disk. It asks `seed` to join."""
+        """Starts a spare machine with an empty disk. Its node asks the machine `seed` to let it join."""
         self.lose_disk(seed)
         self.spare = False
         self.start()
@@ -261,9 +270,8 @@ class Machine:
         if self.paused:
             self._away_ms = self.away_ms
             self.paused = False
-            if (
-                self.node is not None
-            ):  # its timers tell no delay, so a short pause stands for one that no timeout outlasts
+            # Virtual timers report no delay, so the node is told of each pause, however short it was.
+            if self.node is not None:
                 self.node.now.note_pause()
                 now_ms = self.world.scheduler.now_ms
                 if self.node.note_gap(now_ms, now_ms - self._paused_ms) and self._turn_open:
@@ -278,7 +286,9 @@ class Machine:
                 self.input(call, *arguments)
 
     def count_down(self, event: str) -> None:
-        """An event of this kind happens."""
+        """Counts an event for the machine's countdown, if that waits for this kind. Runs the countdown's action when it
+        reaches zero.
+        """
         countdown = self.countdown
         if countdown is not None and countdown.event == event:
             countdown.remaining -= 1
@@ -289,7 +299,10 @@ class Machine:
     # Turns.
 
     def input(self, call: Callable[..., None], *arguments: Any) -> None:
-        """Run a call that something outside the process caused, in a turn of the node."""
+        """Runs a call from outside the process, such as arriving data, in a turn of the node.
+
+        The call waits while the process is paused, and is dropped if the machine is down.
+        """
         if self.paused:
             self._delayed_inputs.append((call, arguments))
         elif self.up:
@@ -297,7 +310,7 @@ class Machine:
             self.count_down("action")
 
     def output(self, call: Callable[..., None], *arguments: Any) -> None:
-        """Run a call by which something leaves the process."""
+        """Runs a call that sends something out of the process. The call waits while the process is paused."""
         if self.paused:
             self._delayed_outputs.append((call, arguments))
         else:
@@ -305,11 +318,11 @@ class Machine:
             self.count_down("action")
 
     def later(self, delay_ms: float, call: Callable[..., None], *arguments: Any) -> None:
-        """Run a call after a delay, unless the process dies before."""
+        """Runs a call after a virtual delay, unless the current process has ended by then."""
         self.world.scheduler.after(delay_ms, self._run_if_alive, self.life, call, arguments)
 
     def begin_turn(self) -> None:
-        """Begin a turn, if none is open."""
+        """Begins a turn of the node and schedules its end, unless a turn is open. In both cases it advances the node's clock."""
         if not self._turn_open:
             self._turn_open = True
             self._tell_time()
@@ -336,7 +349,10 @@ class Machine:
             self._run(call, *arguments)
 
     def _run(self, call: Callable[..., None], *arguments: Any) -> None:
-        """Run a part of the process. An exception ends it, and is a violation unless the disk fails."""
+        """Runs a call as code of the process, and ends the process if the call raises an exception.
+
+        The exception is recorded as a violation, unless it is an injected crash or the disk is failing.
+        """
         try:
             call(*arguments)
         except PowerFailure:
@@ -384,7 +400,7 @@ class Machine:
             self._identity.joined(topology.document.cluster, node.name)
 
     def _give_up(self, verdict: Copy) -> None:
-        """End as `runtime` does if the directory is a copy (T9)."""
+        """Ends the process because its directory was found to be a copy (T9). Records a false alarm if it is no copy."""
         self.verdict = verdict
         if not self.runs_copy:
             text = f"{self.name} ends at {self.world.scheduler.now_ms:.1f} ms: {verdict}"
@@ -392,20 +408,26 @@ class Machine:
         self._end(f"ends: {verdict}", False)
 
     def _at(self, host: str, peer_port: int) -> "Machine":
+        """Returns the machine that listens at this address."""
         return self.world.on_host(host.removesuffix(".sim"))[peer_port - PORTS[0]]
 
     def _wall_ms(self) -> int:
         return EPOCH_MS + self.skew_ms + int(self.world.scheduler.now_ms)
 
     def _clock_ms(self) -> float:
-        """The clock of the store. Each look at it takes some time, so that long work is cut into slices here, too."""
+        """Returns the time for the store. Each call adds a little, so that the store cuts long work into slices even in
+        virtual time.
+        """
         self._clock_reads += 1
         return self.world.scheduler.now_ms + self._clock_reads * CLOCK_READ_MS
 
     # The life of a process.
 
     def _boot(self) -> None:
-        """Start as `runtime` does: identity, store, topology, node, timers."""
+        """Starts a process as `runtime` does: opens the identity and the store, builds the node, and runs its timers.
+
+        A machine that is its own seed founds a cluster if it has none.
+        """
         world = self.world
         rng = self._rng
         disk = self.disk
@@ -463,7 +485,11 @@ class Machine:
             self.later(due_ms - now_ms, self._run_timers, due_ms)
 
     def _run_timers(self, due_ms: float) -> None:
-        """Unless they were set to an earlier time since. The end of their turn sets the next one."""
+        """Runs the node's timers and the periodic work of the process: background work of the store, joining and dialling.
+
+        Does nothing if the wake-up for `due_ms` was replaced by an earlier one. The end of the turn schedules the next
+        wake-up.
+        """
         if due_ms != self._timer_ms:
             return
         self._timer_ms, self._gap_ends_ms = inf, self.world.scheduler.now_ms + self.world.timer_gap_ms
@@ -480,7 +506,11 @@ class Machine:
         self._dial_members()
 
     def _dial_members(self) -> None:
-        """Dial as `runtime` does. A node that has moved tries the recorded addresses first, and then proposes its own."""
+        """Dials the seed and each member that has not been dialled yet, as `runtime` does.
+
+        A node that has moved to another host tries the addresses in the cluster document first, and then proposes its new
+        address.
+        """
         node = self._node
         recorded = [self._at(each.host, each.peer_port).name for each in node.topology.members.values()]
         if self._has_moved and not node.copy_guard.is_starting:
@@ -504,14 +534,14 @@ class Machine:
         node.paxos.propose(lambda document: join(document, node.member), finish, node.now.now_ms)
 
     def _slice(self) -> None:
-        """Do a slice of the background work of the store."""
+        """Runs one time slice of the store's background work, and schedules another if work is left."""
         self.begin_turn()
         self._slicing = self._node.store.background(SLICE_MS)
         if self._slicing:
             self.later(SLICE_PAUSE_MS, self._slice)
 
     def _stop(self) -> None:
-        """Stop as `runtime` does, but disconnect the clients at once."""
+        """Begins a clean shutdown as `runtime` does, except that it disconnects the clients at once."""
         self.begin_turn()
         self.stopping = True
         self._node.leave()
@@ -535,7 +565,7 @@ class Machine:
         self._end("stopped", False)
 
     def end_fibers(self) -> None:
-        """The process or the history is over."""
+        """Cancels the node's fibers, when its process or the whole history ends."""
         if hasattr(self, "_node"):  # else it has never started
             self._node.fibers.cancel_all()
 
@@ -639,7 +669,7 @@ class Machine:
         self.later(pause_ms * self._rng.uniform(0.5, 1.0), self._dial, name)
 
     def _join(self) -> None:
-        """Ask to join the cluster, until there is a topology."""
+        """Sends a request to join to the seed, at most every JOIN_PAUSE_MS, as long as the node has no topology."""
         now_ms = self.world.scheduler.now_ms
         link = self._links.get(self.seed)
         if not self._node.topology.epoch and link is not None and now_ms - self._join_ms >= JOIN_PAUSE_MS:

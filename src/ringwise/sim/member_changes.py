@@ -33,16 +33,16 @@ Request: TypeAlias = Callable[[Node, Callable[[Any], None]], None]
 
 
 class MemberChanges:
-    """Draws the changes of a history."""
+    """Plays an operator who changes the members. Each change is a generator of what was done, and how long to wait afterwards."""
 
     def __init__(self, cluster: Cluster, rng: random.Random, losing: Machine | None) -> None:
-        """`losing`: the one machine that may lose data, so it is the one to be removed."""
+        """Keeps its arguments. `losing` is the only machine that may lose its data, so `draw` removes no other machine."""
         self._cluster = cluster
         self._rng = rng
         self._losing = losing
 
     def draw(self) -> Steps:
-        """One change, or nothing if none is possible now."""
+        """Chooses a random change among those that are possible now, and yields its steps."""
         members = [machine for machine in self._cluster.members if machine.complete]
         spares = [machine for machine in self._cluster.machines if machine.spare]
         changes: list[tuple[float, Steps]] = [
@@ -100,7 +100,7 @@ class MemberChanges:
         yield from self._ask(None, lambda node, done: node.abort(done))
 
     def remove(self, machine: Machine) -> Steps:
-        """Kill a machine for good. Its data are lost, although its directory may start again: the others refuse it."""
+        """Kills a machine, and asks the others to remove it with its data. Then starts it again, since they must refuse it."""
         self._cluster.history.removed = True
         machine.crash(power=False)
         yield f"{machine.name} is dead, and is to be removed", 3 * ASK_PAUSE_MS
@@ -108,7 +108,9 @@ class MemberChanges:
         machine.start()
 
     def _ask(self, machine: Machine | None, request: Request) -> Steps:
-        """Ask members until one has an answer. `machine` is not asked."""
+        """Sends a request to random members other than `machine`, until it succeeds or is refused for good, at most TRIES_MAX
+        times.
+        """
         answers: list[Any] = []
         for _ in range(TRIES_MAX):
             asked = self._any_other(machine)

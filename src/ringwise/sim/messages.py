@@ -20,8 +20,8 @@ from ringwise.sim.machine import Machine
 from ringwise.sim.mixed_workload import Pipeline, send_anywhere
 from ringwise.sim.workload import encode_command
 
-CLIENTS = 6  # of each key in each phase. Each sends up to three commands at once
-CALM_MS = 20.0  # within which they race
+CLIENTS = 6  # So many clients use each key in each phase. Each sends up to three commands at once.
+CALM_MS = 20.0  # Without faults, the clients race within this time.
 DELIVERY_MS = 2_500.0  # an expiry may take two seconds
 LEASES = 30  # keys that expire around one restart
 RESTARTS, RESTART_MS = 2, 2_500.0
@@ -66,7 +66,10 @@ class Subscriber:
 
 
 class Messages:
-    """Key events have to be on."""
+    """Runs publishers, subscribers and expiring keys in a mixed history, and checks what the subscribers get.
+
+    Key events must be enabled in the cluster.
+    """
 
     def __init__(self, cluster: Cluster, rng: random.Random, buckets: Sequence[str]) -> None:
         self._cluster = cluster
@@ -75,16 +78,19 @@ class Messages:
         self._buckets = buckets
         self._numbers = count(1)
         self._subscribers: list[Subscriber] = []
-        self._unchecked: list[bytes] = []  # keys
+        self._unchecked: list[bytes] = []  # the keys whose operations are not checked yet
 
     def plan(self, until_ms: float) -> None:
-        """For the time of the faults."""
+        """Schedules the commands for the period of the faults, and renews the subscriptions that have ended once a second."""
         for at_ms in range(int(self._scheduler.now_ms), int(until_ms), 1_000):
             self._scheduler.at(at_ms, self._subscribe)
         self._plan_commands(self._cluster.machines, until_ms)
 
     def check(self) -> list[Violation]:
-        """When all faults are over. Runs the other phases."""
+        """Checks the period of the faults, then runs and checks a calm phase and a phase of restarts. Returns all violations.
+
+        Call it when all faults are over.
+        """
         violations = self._check(self._take_operations(), self._subscribers, is_calm=False)
         return violations + self._run_calm() + self._run_restarts()
 
@@ -100,7 +106,7 @@ class Messages:
         return self._unchecked[-1]
 
     def _take_operations(self) -> list[list[Operation]]:
-        """Those of each key since the last call."""
+        """Returns the operations on each key that was created since the last call, as one list per key that has any."""
         keys = self._unchecked
         self._unchecked = []
         by_key = ([each for each in self._cluster.history.operations if each.key == key] for key in keys)
@@ -110,7 +116,10 @@ class Messages:
         self._scheduler.run(self._scheduler.now_ms + duration_ms)
 
     def _wait_for_steps(self) -> None:
-        """Those of clients, and those that confirm an expiry. In slices, they may take seconds."""
+        """Lets time pass until all commands are answered, and no node has a lease for a command or for confirming an expiry.
+
+        That may take seconds if steps run in time slices.
+        """
 
         def have_ended() -> bool:
             is_answered = all(each.outcome != "open" for each in self._cluster.history.operations)
@@ -158,7 +167,11 @@ class Messages:
         return [each for each in self._cluster.members if each.datacenter == datacenter]
 
     def _run_calm(self) -> list[Violation]:
-        """Only the changes of one data centre have an order. A client in cluster mode listens in any."""
+        """Sends racing commands without faults, and returns the violations in what the subscribers got.
+
+        All commands go to one data centre, because only its changes have an order. A client in cluster mode listens too, in
+        any data centre.
+        """
         self._subscribe()
         ports = [Subscriber(each, ClusterSession) for each in self._members_of_a_datacenter()]
         subscribers = self._listening()
@@ -181,6 +194,7 @@ class Messages:
     # -- expiries
 
     def _run_restarts(self) -> list[Violation]:
+        """Lets keys expire while nodes restart one by one, and returns the violations in their `expired` events."""
         rng = self._rng
         members = self._cluster.members
         for machine in rng.sample(members, min(RESTARTS, len(members) - 1)):
@@ -205,7 +219,10 @@ class Messages:
         ]
 
     def _plan_lease(self) -> None:
-        """Some keys lose their time to live, well before its end by any clock."""
+        """Schedules a SET of a new key with a short time to live.
+
+        A key with a longer time to live also gets a PERSIST, well before it would expire by any node's clock.
+        """
         cluster = self._cluster
         rng = self._rng
         key = self._key("lease")

@@ -40,12 +40,12 @@ from ringwise.sim.streams import Streams
 from ringwise.storage.engines import memory
 
 KEYS = 120
-RACES, GROUP_RACES = 16, 6  # without faults
+RACES, GROUP_RACES = 16, 6  # the races without faults: on single keys, and on groups of keys
 STRIKES = "pause", "pause", "pause", "crash", "crash", "cut", "split", "mute"  # faults that hit a race
 RACE_STRIKES = 10  # in a history of races only
 SEQUENCES = 8  # keys with plain SETs between their updates
-FIBERS_MS = 30_000  # for the last steps to end
-CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
+FIBERS_MS = 30_000  # The last steps have so long to end.
+CALM_MS = 500.0  # The first fault comes after this time. Half of the keys get their first command before.
 FAULTS_MS = 8_000.0
 AFTER_MS = 1_000.0  # clients go on for so long after the last fault
 SETTLE_TIMEOUT_MS = 120_000.0
@@ -84,6 +84,8 @@ def draw_scenario(seed: int, rng: random.Random) -> Scenario:
 
 
 class MixedSimulation(Simulation):
+    """A history that combines features drawn from its seed, and checks only what clients saw."""
+
     def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
         rng = random.Random(seed)
         super().__init__(seed, draw_scenario(seed, rng), rng, write)
@@ -96,9 +98,8 @@ class MixedSimulation(Simulation):
         self._ordered = self._buckets[1:] if seed % 3 == 0 else []  # their conditions need no agreement
         self._keys: list[bytes] = []
         self._grouped = seed % 3 == 1  # else all groups have a hash tag
-        self._has_one_down = (
-            seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
-        )  # in the races
+        # One node is down during the races without faults.
+        self._has_one_down = seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
         keeping = [name for name in self._buckets if name != MEMORY] + [GROUPED] * self._grouped
         self._keeping = keeping
         self._extras = extras_of(seed)
@@ -126,9 +127,11 @@ class MixedSimulation(Simulation):
                     machine.end_fibers()
 
     def _check_fibers(self) -> None:
-        """One whose callback was forgotten would stay in memory for ever.
+        """Reports a violation if a node's fibers never all finish. A fiber whose callback was forgotten would stay in memory
+        for ever.
 
-        Each node needs a moment without any. All at once may have none, since their rounds of repair overlap.
+        Each node must have some moment without a waiting fiber. The nodes need not have it together, since their rounds of
+        repair overlap.
         """
         nodes = [each.node for each in self.cluster.machines if each.node is not None]
 
@@ -203,6 +206,9 @@ class MixedSimulation(Simulation):
         scheduler.run(until_ms + AFTER_MS)
 
     def _settle(self) -> None:
+        """Waits until all commands, the backup and all changes of the members have ended. Then runs repair, and lets short
+        expiries pass.
+        """
         cluster = self.cluster
         scheduler = self._scheduler
         cluster.network.send_buffer_bytes_max = Scenario.send_buffer_bytes_max  # a tiny one loses frames: a fault
@@ -220,7 +226,11 @@ class MixedSimulation(Simulation):
         scheduler.run(max(scheduler.now_ms, expired_ms))
 
     def _read_and_check(self, cluster: Cluster, operations: Sequence[Operation]) -> list[Violation]:
-        """Reads each key at the default level, through one node of each data centre."""
+        """Reads each key at the default level through one node of each data centre, and compares it with the writes in
+        `operations`.
+
+        Returns at most one violation for each key.
+        """
         by_key: dict[bytes, list[Operation]] = {key: [] for key in self._keys}
         for operation in operations:
             by_key[operation.key].append(operation)
@@ -258,7 +268,7 @@ class MixedSimulation(Simulation):
         self.violations += new.violations
 
     def _race(self) -> None:
-        """No fault is active any more, but slots may move, or one node is down."""
+        """Runs and checks racing commands after the faults have ended. Meanwhile slots may move, or one node may be down."""
         cluster = self.cluster
         scheduler = self._scheduler
         rng = self._rng
@@ -310,7 +320,7 @@ class MixedSimulation(Simulation):
 
 
 def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[bytes, Operation]:
-    """Reads the keys of a bucket, and again those that fail."""
+    """Reads keys of one bucket through a machine, and returns the last read of each key. Failed reads are retried."""
     scheduler = cluster.scheduler
     readings = dict[bytes, Operation]()
     for attempt in range(READ_ATTEMPTS):
@@ -323,7 +333,10 @@ def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[byt
 
 
 class RaceSimulation(MixedSimulation):
-    """Only races, and more faults that hit them. Some follow each other so closely that they hit the recovery from another."""
+    """A mixed history that consists only of racing commands, with more faults that hit them.
+
+    Some faults follow each other so closely that they hit the recovery from the previous fault.
+    """
 
     def __init__(self, seed: int, write: Callable[[str], None] | None = None, across: bool = False) -> None:
         super().__init__(seed, write)

@@ -66,11 +66,11 @@ class Pipeline:
         commands: Sequence[tuple[bytes, str, str]],
         then: Callable[[], None] = lambda: None,
     ) -> None:
-        """Each command is a key, the other words, and a level or "default". All keys are of one bucket. `then` is called after
-        the last reply.
+        """Connects to a machine, sends all commands at once, and calls `then` after the last reply.
 
-        An @ in the words stands for the key, which otherwise follows the first word. Commands with ; between them are one
-        operation. Its reply is the list of their replies, unless the last one is an error.
+        Each command is a tuple of a key, the other words, and a level or "default". All keys must be in one bucket. An @ in
+        the words stands for the key, which otherwise follows the first word. Commands joined by ";" form one operation, whose
+        reply is the list of their replies, unless the last reply is an error.
         """
         self._scheduler = cluster.scheduler
         self._then = then
@@ -97,7 +97,10 @@ class Pipeline:
         self._connection.send(b"".join(encode_command(*line) for line in lines))
 
     def give_up(self, closes: bool) -> None:
-        """Stops waiting for replies. If its close is lost on the way, the connection stays open."""
+        """Stops waiting for replies, and records the open operations as unknown.
+
+        Without `closes`, the connection stays open, as if the client's close had been lost on its way to the node.
+        """
         self._then = lambda: None
         self.disconnected(self._connection, "no answer in time")
         if closes:
@@ -130,13 +133,16 @@ class Pipeline:
 
 
 def send_anywhere(cluster: Cluster, rng: random.Random, key: bytes, words: str, level: str) -> None:
-    """Sends a command to any node that runs."""
+    """Sends a command to a random running node, without waiting for the reply. Does nothing if no node runs."""
     if running := [machine for machine in cluster.machines if machine.up]:
         Pipeline(cluster, rng.choice(running), [(key, words, level)])
 
 
 def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float, until_ms: float) -> bytes:
-    """Draws a key and its commands, the first of them at `at_ms`."""
+    """Schedules two to five random commands on a new key of a random type, and returns the key.
+
+    The first command is sent at `at_ms`. Commands that would come after `until_ms` are left out.
+    """
     kind = _draw(rng, list(TYPES.items()))
     key = f"{bucket}:{kind}:{number}".encode()
     commands = list((COMMANDS[kind] | _ANY_TYPE | {READS[kind]: 2}).items())
@@ -154,7 +160,9 @@ def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_
 
 
 def _error_in(reply: object) -> Exception | None:
-    """A transaction of one command has the error of that command in its list."""
+    """Returns the error in a reply, or None. It also looks into a list of one element, which is how EXEC reports one failed
+    command.
+    """
     error = reply[0] if isinstance(reply, list) and len(reply) == 1 else reply
     return error if isinstance(error, Exception) else None
 

@@ -24,7 +24,7 @@ FAULTS_MIN = 5
 FAULTS_MAX = 11
 # About as many as a node has in a few steps. Most goes wrong while a request is under way.
 STRIKE_EVENTS = ("action", 100), ("send", 12), ("send", 24)
-DISORDER_LASTS_MS = 2_000.0  # frames that were sent in it still travel
+DISORDER_LASTS_MS = 2_000.0  # Reordered frames may still be on their way for so long after the fault.
 JUMP_MS_MIN = 120_000
 JUMP_MS_MAX = 2 * 86_400_000
 
@@ -32,6 +32,8 @@ Fault = Iterator[tuple[str, float]]  # what was done, and how long it lasts
 
 
 class Nemesis:
+    """Injects faults into a simulated cluster. Each fault is a generator that yields a description and how long to wait."""
+
     def __init__(
         self,
         cluster: Cluster,
@@ -40,8 +42,11 @@ class Nemesis:
         kinds: tuple[str, ...] = (),
         machines: Sequence[Machine] = (),
     ) -> None:
-        """`power`: crashes may lose power. `kinds`: of the faults to draw from, more often if repeated; empty: all. If
-        `machines` are given, the faults hit only these."""
+        """Chooses the faults that `plan` can draw.
+
+        With `power`, a crash may also be a power failure. `kinds` names the faults to draw from, or is empty for all; a kind
+        that is repeated is drawn more often. If `machines` are given, the faults hit only those machines.
+        """
         self._cluster = cluster
         self._scheduler = cluster.scheduler
         self._network = cluster.network
@@ -91,22 +96,28 @@ class Nemesis:
         self._faults = [each for name, each in faults.items() for _ in range(kinds.count(name) if kinds else 1)]
 
     def plan(self, from_ms: float, until_ms: float, faults_max: int = FAULTS_MAX, faults_min: int = FAULTS_MIN) -> None:
-        """Draw the faults between two times."""
+        """Schedules a random number of random faults to begin between the two times."""
         weights = [weight for weight, _ in self._faults]
         for _ in range(self._rng.randint(faults_min, faults_max)):
             fault = self._rng.choices(self._faults, weights)[0][1]
             self._scheduler.at(self._rng.uniform(from_ms, until_ms), self.begin, fault())
 
     def plan_member_changes(self, from_ms: float, until_ms: float) -> None:
-        """Draw the times of changes of the members. What changes is drawn when it is time."""
+        """Schedules some changes of the members at random times in this period. Each change is chosen only when its time has
+        come.
+        """
         changes = MemberChanges(self._cluster, self._rng, self.losing)
         self._history.members_changed = True
         for _ in range(self._rng.randint(CHANGES_MIN, CHANGES_MAX)):
             self._scheduler.at(self._rng.uniform(from_ms, until_ms), self.begin, changes.draw())
 
     def strike(self, machine: Machine, kinds: Sequence[str]) -> None:
-        """Let one of these faults hit a process between any two of its next actions: "pause" or "crash"; "cut" from all
-        others, or "split" from some of them; or "mute". The last three hit its whole host."""
+        """Arranges for a fault, drawn from `kinds`, to hit a process in the middle of its work, after a random number of its
+        actions.
+
+        The kinds are "pause", "crash", "cut" (from all other machines), "split" (from half of them) and "mute" (nothing that
+        it sends arrives). The last three hit all processes of its host.
+        """
         fault = self._strike(machine, self._rng.choice(kinds))
 
         def hit() -> None:
@@ -118,7 +129,7 @@ class Nemesis:
         machine.countdown = Countdown(event, self._rng.randint(1, count_max), hit)
 
     def mend(self) -> None:
-        """End all faults, and begin no more."""
+        """Ends all faults, restarts the machines that are down, and lets no further fault begin."""
         self._over = True
         self._network.heal()
         self._network.quality = self._network.usual_quality
@@ -167,7 +178,7 @@ class Nemesis:
         machine.start()
 
     def _crash_while_writing(self) -> Fault:
-        """Kill a process in the middle of an append to its log."""
+        """Arranges for a random process to die in the middle of an append to its log, and restarts it later."""
         machine = self._any()
         machine.disk.crash_at_append = self._rng.randint(1, 20)
         yield f"{machine.name} will be killed in the middle of a write", self._between(1_000, 5_000)
@@ -175,7 +186,11 @@ class Nemesis:
         machine.start()
 
     def _crash_after(self, event: str, of_all: bool = False) -> Fault:
-        """Kill a process right after a reply or a send. What it should have done before that is done, or lost."""
+        """Kills a random process right after one of its next replies or sends, as `event` says, and restarts it later.
+
+        With `of_all`, all processes are killed at that moment. This finds work that should have been durable before the
+        message left.
+        """
         machine = self._any()
         power = self._power and self._rng.random() < 0.8
         victims = self._machines if of_all else [machine]
@@ -234,7 +249,10 @@ class Nemesis:
         machine.resume()
 
     def _strike(self, machine: Machine, kind: str) -> Fault:
-        """The machine has just been paused. Mostly, the fault lasts longer than a reservation."""
+        """Runs a fault of the given kind on a machine that `strike` has just paused: a longer pause, a crash or a partition.
+
+        The fault usually lasts longer than a lease.
+        """
         name = machine.name
         duration_ms = self._between(0.9, 2.8) * self._cluster.config.request_timeout_ms
         if kind == "pause":
@@ -264,7 +282,9 @@ class Nemesis:
         machine.work_ms = usual_ms
 
     def _bad_disk(self) -> Fault:
-        """Let syncs fail. The node then takes no writes until it is restarted (S3)."""
+        """Makes the syncs of a random machine fail for a while, and then restarts it, since its node takes no writes until
+        then (S3).
+        """
         machine = self._any()
         machine.disk.fail_syncs = True
         yield f"the disk of {machine.name} fails", self._between(500, 4_000)
@@ -274,7 +294,7 @@ class Nemesis:
         machine.start()
 
     def _full_disk(self) -> Fault:
-        """Let appends fail. The node continues by itself when there is room again (S3)."""
+        """Makes the disk of a random machine full for a while. Its node must continue by itself when there is room again (S3)."""
         machine = self._any()
         machine.disk.fail_appends = True
         yield f"the disk of {machine.name} is full", self._between(500, 4_000)
@@ -282,7 +302,7 @@ class Nemesis:
         yield f"the disk of {machine.name} has room again", 0.0
 
     def _damage(self) -> Fault:
-        """Damage some records (S4)."""
+        """Flips a bit in up to five stored records of the one machine that may lose data (S4)."""
         medium = self.losing.medium
         keys = [key for key in medium.sorted_keys() if not is_page(key) and is_intact(medium.records[key])]
         damaged = self._rng.sample(keys, min(len(keys), self._rng.randint(1, 5)))
@@ -292,7 +312,10 @@ class Nemesis:
         yield f"{len(damaged)} records of {self.losing.name} are damaged", 0.0
 
     def damage_pages(self) -> Fault:
-        """Flush, and damage or remove some pages that heads need (S4). When others go depends on Python's collector."""
+        """Flushes the one machine that may lose data, and then damages or removes up to five pages of its large records (S4).
+
+        Only pages in use are chosen, because the removal of unused pages depends on Python's garbage collector.
+        """
         machine = self.losing
         medium = self.losing.medium
         if machine.node is not None:
@@ -306,7 +329,10 @@ class Nemesis:
         yield f"{len(damaged)} pages of {machine.name} are damaged", 0.0
 
     def empty_disk(self) -> Fault:
-        """Empty a disk, and replace the lost node as an operator does (T4). This may happen again when it has its data back."""
+        """Empties the disk of the one machine that may lose data, and replaces its node as an operator would (T4).
+
+        Does nothing while that machine does not have all its data, such as during an earlier replacement.
+        """
         machine = self.losing
         if self._replacing or not machine.complete:
             return
@@ -336,7 +362,7 @@ class Nemesis:
         yield f"the clock of {machine.name} is now {machine.skew_ms} ms off", 0.0
 
     def _jump(self) -> Fault:
-        """Let a clock jump by more than the maximum offset (V7), and set it right later."""
+        """Lets a random machine's clock jump by more than the maximum clock offset (V7), and sets the clock right later."""
         machine = self._any()
         step_ms = self._rng.choice((-1, 1)) * self._rng.randint(JUMP_MS_MIN, JUMP_MS_MAX)
         usual_ms = machine.skew_ms
@@ -367,7 +393,9 @@ class Nemesis:
         yield from self._block(directions, f"partition: {' '.join(some)} | {' '.join(others)}")
 
     def drift_apart(self, some: Sequence[Machine], duration_ms: float) -> Fault:
-        """Cut these machines off. At first, they still get requests, whose answers are lost."""
+        """Cuts these machines off from the others. For a short time they still receive requests, but their answers do not get
+        through.
+        """
         names = [each.name for each in some]
         others = [each.name for each in self._machines if each not in some]
         self._network.block({*product(names, others)})

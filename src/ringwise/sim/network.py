@@ -60,7 +60,7 @@ class Host(Protocol):
 
 
 class LinkEnd(MemoryLink):
-    """A link whose frames the network carries. They stay on its wire only while their direction is blocked."""
+    """One end of a connection on the simulated network. Its frames wait in `wire` only while their direction is blocked."""
 
     def __init__(self, network: "Network", host: Host, dialled: bool) -> None:
         super().__init__(b"")  # the peer is known after its Hello
@@ -91,7 +91,7 @@ class LinkEnd(MemoryLink):
             self.host.sent(self)
 
     def greet(self, frame: bytes) -> None:
-        """Send the first frame. Noise does not touch it, because without it there is no connection."""
+        """Sends the Hello frame. This frame is never lost, repeated or overtaken, because without it there is no connection."""
         self._network.send(self, [frame], noisy=False)
 
     def close(self) -> None:
@@ -102,6 +102,8 @@ class LinkEnd(MemoryLink):
 
 
 class Network:
+    """Carries frames and datagrams between simulated machines, with delays, losses and partitions."""
+
     def __init__(
         self, scheduler: Scheduler, rng: random.Random, quality: Quality, send_buffer_bytes_max: int, trace: Trace
     ) -> None:
@@ -121,7 +123,9 @@ class Network:
     # Connections.
 
     def dial(self, dialler: Host, acceptor: Host) -> None:
-        """Connect two hosts, and tell both; or tell the dialler that it failed."""
+        """Connects two hosts after a delay, and tells both. If the acceptor is down or cut off, it tells the dialler of the
+        failure.
+        """
         self._scheduler.after(self._delay() * 2, self._connect, dialler, acceptor)
 
     def _connect(self, dialler: Host, acceptor: Host) -> None:
@@ -138,7 +142,10 @@ class Network:
         dialler.connected(here)
 
     def break_connection(self, end: LinkEnd) -> None:
-        """Close this end at once. The other one closes when all frames have arrived, or gives up if they cannot arrive."""
+        """Closes this end of a connection at once.
+
+        The other end closes after the frames on their way have arrived, or, in a partition, when the partition has healed.
+        """
         if not end.up:
             return
         end.up = False
@@ -148,7 +155,7 @@ class Network:
         self._scheduler.at(max(end._last_ms, self._scheduler.now_ms + self._delay()), self._close_other, end)
 
     def abort(self, end: LinkEnd) -> None:
-        """Closes an end at the wish of its node, which hears of that in a later turn."""
+        """Closes an end of a connection because its node asks for that. The node learns in a later turn that the link is down."""
         self._scheduler.after(0.0, self._close, end)
 
     def _close_other(self, end: LinkEnd) -> None:
@@ -168,7 +175,7 @@ class Network:
             self.break_connection(end)
 
     def break_between(self, first: str, second: str) -> None:
-        """Break every connection between two hosts, at both ends at once."""
+        """Breaks every connection between two hosts, at both ends at once."""
         self.disturbed_ms = self._scheduler.now_ms
         for end in [end for end in self.ends if {end.host.name, end.other.host.name} == {first, second}]:
             self._close(end)
@@ -176,7 +183,9 @@ class Network:
     # Partitions.
 
     def block(self, directions: set[tuple[str, str]]) -> None:
-        """Block directions, each a pair of sender and receiver."""
+        """Blocks these directions, each a pair of sender and receiver. Their connections time out unless the directions open
+        soon.
+        """
         self.disturbed_ms = self._scheduler.now_ms
         self.blocked |= directions
         self._healing = {each: at_ms for each, at_ms in self._healing.items() if each not in directions}
@@ -185,7 +194,7 @@ class Network:
                 self._scheduler.after(500 + 9_500 * self._rng.random(), self._give_up, end)
 
     def heal(self) -> None:
-        """Open the blocked directions, those of each pair of hosts at a time of their own."""
+        """Schedules the opening of all blocked directions. Each pair of hosts is reconnected at its own random time."""
         within_ms = self._healing_rng.choice(HEALING_MS)
         for direction in sorted(self.blocked - self._healing.keys()):
             at_ms = self._healing.get(direction[::-1], self._scheduler.now_ms + self._healing_rng.uniform(0, within_ms))
@@ -207,7 +216,7 @@ class Network:
                 end._greeted_ms = end._last_ms  # the first frame may be among them
 
     def _give_up(self, end: LinkEnd) -> None:
-        """The keep-alive of the connection expires, if its direction is still blocked."""
+        """Closes a connection if its direction is still blocked, as an expired keep-alive would."""
         if (end.host.name, end.other.host.name) in self.blocked:
             self._close(end)
 
@@ -271,7 +280,7 @@ class Network:
     # Datagrams.
 
     def datagram(self, sender: Host, receiver: Host, payload: bytes) -> None:
-        """Send a datagram. Its delay is random, so later ones often overtake it."""
+        """Sends a datagram, which may be lost, repeated or overtaken by later datagrams."""
         self._trace.event(sender.name, "", payload)
         quality = self.quality
         random = self._rng.random

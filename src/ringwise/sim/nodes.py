@@ -37,7 +37,7 @@ def document_of(
     datacenters: tuple[str, ...] = ("",),
     buckets: tuple[BucketRules, ...] = (BucketRules(),),
 ) -> Document:
-    """The topology of so many members, which go to the data centres in turn."""
+    """Returns a cluster document with `count` members, which are assigned to the data centres in turn."""
     first, *others = (member_of(i, datacenters[i % len(datacenters)]) for i in range(count))
     document: Document | None = first_document(b"c" * 16, first, buckets)
     for member in others:
@@ -64,7 +64,10 @@ def build_node(
     merger: Merger | None = None,
     slices: Slices | None = None,
 ) -> N:
-    """A node with all commands. By default it remembers no earlier run, and its random choices depend on its name alone."""
+    """Returns a new node of the class `kind` that can run all commands.
+
+    By default the node remembers no earlier run, and its random choices depend only on its name.
+    """
     return kind(
         member,
         topology,

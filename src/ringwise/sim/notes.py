@@ -10,7 +10,7 @@ from typing import IO, Any
 
 
 def read_notes(path: Path) -> Iterator[dict[str, Any]]:
-    """All notes of the file. One may be cut short, because the run was stopped."""
+    """Yields the JSON object on each line of the file, if the file exists. Skips a line that a stopped run has cut short."""
     if path.exists():
         for line in path.read_text().splitlines():
             with suppress(json.JSONDecodeError):
@@ -18,5 +18,5 @@ def read_notes(path: Path) -> Iterator[dict[str, Any]]:
 
 
 def add_note(file: IO[str], note: dict[str, Any]) -> None:
-    file.write(f"\n{json.dumps(note)}")  # the last note may have no end
+    file.write(f"\n{json.dumps(note)}")  # The previous note may have been cut short.
     file.flush()

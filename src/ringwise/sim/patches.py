@@ -16,7 +16,9 @@ COMMANDS = 20  # on each string
 
 @contextmanager
 def small_pages() -> Iterator[None]:
-    """Meanwhile, a string of a few bytes is large."""
+    """Lowers the size limits within the `with` block, so that a string of a few bytes is paged and patched like a large
+    string.
+    """
     revisions_bytes = REVISIONS_KEPT * large_string.REVISION_BYTES
     with (
         patch.multiple(large_string, PAGED_FROM_BYTES=PAGE_BYTES, REVISIONS_BYTES_MIN=revisions_bytes),
@@ -26,7 +28,9 @@ def small_pages() -> Iterator[None]:
 
 
 def plan_texts(cluster: Cluster, rng: random.Random, buckets: Sequence[str], until_ms: float) -> list[bytes]:
-    """Draws APPENDs and reads, and returns their keys. All commands on a key have one level."""
+    """Schedules random APPENDs and GETs on four new strings, and returns their keys. All commands on one key use the same
+    level.
+    """
     keys = []
     for level in ("default", "strong"):
         for name in (level, f"{{{level}}}1"):

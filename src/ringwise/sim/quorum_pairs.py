@@ -25,7 +25,9 @@ class StaleReads:
 
 
 def count_stale_reads(pair: tuple[int, int], seeds: Iterable[int]) -> StaleReads:
-    """Run histories in which all operations use this pair of R and W."""
+    """Runs a history for each seed in which all operations use this pair of R and W, and returns the totals of reads and
+    stale reads.
+    """
     kinds = (("set", 30), ("put", 20), ("inspect", 50))
     mix = Mix(kinds=kinds, levels=(("r={},w={}".format(*pair), 1),), keys=8)
     result = StaleReads()

@@ -22,17 +22,17 @@ from ringwise.sim.network import REMOTE_MS
 GROUPED = "grouped"  # the name of that bucket
 RACE_MS = 1_000.0
 SETS = 3  # of a sequence
-STRUCK_RACES, EARLY_STEPS = 4, 3  # that one fault hits, and of each of them
-LEAD_MS, STRUCK_MS = 150.0, 3_000.0  # from their first step to the fault, and to their last step
+STRUCK_RACES, EARLY_STEPS = 4, 3  # the races that one fault hits, and the steps of each around the fault
+LEAD_MS, STRUCK_MS = 150.0, 3_000.0  # from the start of those races to the fault, and to their last step
 
 
 class Game(NamedTuple):
-    """What the clients of a race do."""
+    """The commands that the clients of one race draw from."""
 
-    read: str  # shows all
+    read: str  # the command that shows the state of all its keys
     steps: tuple[str, ...]
     first: str = ""  # a step that prepares the keys
-    level: str = ""  # Its promise needs this one, in all data centres together.
+    level: str = ""  # If set, the race needs this level, counted over all data centres.
 
     def with_steps(self, *more: str) -> "Game":
         return self._replace(steps=self.steps + more)
@@ -126,12 +126,16 @@ ACROSS = (
 
 
 class Races:
-    """The races of a history."""
+    """Plans and checks races: short bursts of concurrent commands on a few keys, whose replies must fit one serial order."""
 
     def __init__(
         self, cluster: Cluster, rng: random.Random, buckets: Sequence[str], ordered: Sequence[str], edits: bool = False
     ) -> None:
-        """`ordered`: those of the buckets whose conditions need no agreement. `edits`: more races change parts of strings."""
+        """Prepares races in these buckets.
+
+        `ordered` names the buckets whose conditional writes need no agreement. With `edits`, some races change parts of
+        strings.
+        """
         self._games = ACCOUNTS, TEXTS, QUEUE, *[EDITS] * (2 * edits)
         self._cluster = cluster
         self._scheduler = cluster.scheduler
@@ -144,7 +148,10 @@ class Races:
         self._unchecked: dict[bytes, tuple[Game, str, str]] = {}  # with its level, and its data centre
 
     def plan_calm(self, on_keys: int, on_groups: int) -> None:
-        """Races within the next `RACE_MS`, at the default level, each through the nodes of one data centre."""
+        """Schedules `on_keys` races on single keys and `on_groups` races on groups of keys, within about the next RACE_MS.
+
+        They use the default level, and each race goes through the nodes of one data centre.
+        """
         rng = self._rng
         races = [self._group() for _ in range(on_groups - 1)] + [(self._group()[0], LARGE)]
         for bucket in rng.choices(self._buckets, k=on_keys):
@@ -157,7 +164,10 @@ class Races:
             self._plan(key, game, "default", rng.choice(self._cluster.members).datacenter, times_ms)
 
     def strike(self, nemesis: Nemesis, faults: Sequence[str], level: str, victims: int = 1) -> None:
-        """Races begin now, most of their first steps through a node that one of the faults is about to hit. Others follow."""
+        """Starts several races, and arranges for one of `faults` to hit each of up to `victims` nodes while the races run.
+
+        Most of the first commands of a race go through a node that is about to be hit. Later commands go through any node.
+        """
         rng = self._rng
         if not (machines := self._staying()):
             return
@@ -174,8 +184,11 @@ class Races:
             self._scheduler.after(LEAD_MS, nemesis.strike, each, faults)
 
     def plan_sequence(self, remote: Machine) -> None:
-        """Plain SETs through any node, each followed by an update through a remote one. Each SET overlaps a step of the remote
-        node, which often changes nothing."""
+        """Schedules plain SETs of a new key through random nodes, each followed by an update through the distant node
+        `remote`.
+
+        Each SET overlaps with another command of the distant node, which often changes nothing.
+        """
         rng = self._rng
         scheduler = self._scheduler
         key = self._key(rng.choice(self._buckets), rng.choice(("%d", "{%d}", "{%d}x")))
@@ -195,7 +208,7 @@ class Races:
         scheduler.after(rng.uniform(0, RACE_MS / 10), go_on, SETS)
 
     def read(self) -> bool:
-        """Sends the last read of each race that lacks one. Returns whether there is such a race."""
+        """Sends a final read for each race that has no successful final read yet. Returns whether there was such a race."""
         by_key = self._operations()
         unread = [key for key, each in by_key.items() if each and (each[-1].kind, each[-1].outcome) != ("last", "ok")]
         for key in unread:
@@ -205,7 +218,7 @@ class Races:
         return bool(unread)
 
     def check(self, has_faults: bool) -> list[Violation]:
-        """Of the races since the last call."""
+        """Returns the violations of serial order in the races that were planned since the last check."""
         by_key = self._operations()
         self._unchecked = {}
         return [found for each in by_key.values() if each for found in check_serial_order(each, has_faults)]
@@ -250,16 +263,17 @@ class Races:
             return None
         machine = through if through and through in machines else self._rng.choice(machines)
         line = [(key, words, level)]
-        if self.crosses and words in (
-            "GET @a",
-            "GET @b",
-        ):  # Only a later read can miss the rest of what this one shows.
+        # A second read follows, since only a later read can miss the rest of a transaction that this read shows.
+        if self.crosses and words in ("GET @a", "GET @b"):
             again = partial(self._scheduler.after, 0.1, self._send, key, "GET @c", level, datacenter)
             return Pipeline(self._cluster, machine, line, again).operations[0]
         return Pipeline(self._cluster, machine, line).operations[0]
 
     def _staying(self, datacenter: str = "") -> list[Machine]:
-        """The members that run, there or anywhere. A node that leaves ends its connections."""
+        """Returns the running members that are not leaving, in this data centre or, for "", in all of them.
+
+        A node that leaves is left out because it ends its connections.
+        """
         members = [node.topology.members.get(node.id) for node in self._cluster.nodes]
         names = [each.name for each in members if each and each.weight and datacenter in ("", each.dc)]
         return list(map(self._cluster.machine, names))

@@ -20,6 +20,8 @@ CHANGES_EVERY = 7
 
 @dataclass(frozen=True)
 class Scenario:
+    """The conditions of one history: its nodes, disks, network, faults and clients."""
+
     nodes: int = 3  # when the cluster forms
     datacenters: int = 1  # the machines are dealt out to them
     processes: int = 1  # so many successive nodes share a host, as with `--processes`
@@ -73,18 +75,22 @@ class Scenario:
         return replace(scenario, nodes=max(nodes_min, rng.choice((3, 4))), spares=rng.choice((1, 2)))
 
     def in_datacenters(self, seed: int) -> "Scenario":
-        """The same in two data centres, or for one seed of eleven in three. Each has at least three nodes."""
+        """Returns this scenario spread over two data centres, or over three for one seed in eleven. Each has at least three
+        nodes.
+        """
         count = 2 if seed % 11 else 3
         mix = replace(self.mix, levels=DATACENTER_LEVELS)
         return replace(self, datacenters=count, nodes=3 * count + min(1, self.nodes - 3), mix=mix)
 
     def on_machines(self, seed: int) -> "Scenario":
-        """Returns the same on three hosts with two or three processes each, or on four with two."""
+        """Returns this scenario on three hosts with two or three processes each, or on four hosts with two, as the seed
+        chooses.
+        """
         hosts, processes = ((3, 3), (3, 2), (4, 2))[seed % 3]
         return replace(self, nodes=hosts * processes, processes=processes, spares=0, hints=True)
 
     def host_of(self, name: str) -> str:
-        """Returns the name of the first node on the host of this one."""
+        """Returns the name of the host on which the node `name` runs. A host is named after its first node."""
         return f"n{(int(name[1:]) - 1) // self.processes * self.processes + 1}"
 
     def datacenter_of(self, machine: str) -> str:

@@ -11,6 +11,8 @@ from typing import Any
 
 
 class Scheduler:
+    """Runs scheduled calls in the order of their virtual times."""
+
     __slots__ = ("_events", "_scheduled", "now_ms")
 
     def __init__(self) -> None:
@@ -19,7 +21,7 @@ class Scheduler:
         self._scheduled = 0
 
     def at(self, time_ms: float, call: Callable[..., object], *arguments: Any) -> None:
-        """Run `call` at that time, or now if the time has passed."""
+        """Schedules `call` for the virtual time `time_ms`, or for the current time if `time_ms` has passed."""
         self._scheduled += 1
         heapq.heappush(self._events, (max(time_ms, self.now_ms), self._scheduled, call, arguments))
 
@@ -27,7 +29,9 @@ class Scheduler:
         self.at(self.now_ms + delay_ms, call, *arguments)
 
     def run(self, until_ms: float) -> None:
-        """Run every event up to and including that time, also those that are scheduled meanwhile."""
+        """Runs all events up to and including `until_ms`, also those that are scheduled meanwhile, and sets the clock to that
+        time.
+        """
         events = self._events
         while events and events[0][0] <= until_ms:
             self.now_ms, _, call, arguments = heapq.heappop(events)
@@ -35,7 +39,7 @@ class Scheduler:
         self.now_ms = until_ms
 
     def run_until(self, done: Callable[[], object], timeout_ms: float = inf, step_ms: float = 50.0) -> bool:
-        """Run until `done()` is true, which is checked after each step. Return False if that takes too long."""
+        """Runs events until `done()` is true, which is checked every `step_ms`. Returns False if `timeout_ms` pass first."""
         deadline_ms = self.now_ms + timeout_ms
         while not done():
             if self.now_ms >= deadline_ms:

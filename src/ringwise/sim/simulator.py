@@ -51,17 +51,19 @@ STORY_LINES_LAST = 3
 
 @dataclass
 class Report:
+    """The result of one history: its figures, and the promises that it broke."""
+
     name: str  # of the history
     scenario: str
     operations: int
     acknowledged: int
     faults: int
-    reads: int  # with a context
-    stale: int  # those of them that miss a write which was acknowledged before, at any level
+    reads: int  # successful reads that return a context
+    stale: int  # the reads, at any level, that miss a write which was acknowledged before
     violations: list[str]
     story: list[str]  # the history of the key of the first violation
-    digest: str  # of all events
-    command: str  # that repeats the history
+    digest: str  # a hash of all events
+    command: str  # the command line that repeats the history
     counts: bool  # whether enough happened to prove something
 
     def __str__(self) -> str:
@@ -78,10 +80,12 @@ class Report:
 
 
 class Simulation:
+    """One history: it forms a cluster, runs clients and faults on it, and checks the promises."""
+
     def __init__(
         self, seed: int, scenario: Scenario, rng: random.Random, write: Callable[[str], None] | None = None
     ) -> None:
-        """`write` gets the lines of the trace."""
+        """Builds the cluster of the scenario, without starting it. `write` is called with each line of the trace."""
         self.name = f"seed {seed}"
         self.command = f"python -m ringwise.sim --seed {seed}"  # repeats the history
         self.scenario = scenario
@@ -125,7 +129,10 @@ class Simulation:
         self._check(workload, nemesis)
 
     def _check(self, workload: Workload, nemesis: Nemesis) -> None:
-        """Check the cluster, and then its replies. Reads at `all` repair differences, so the checks of the cluster come first."""
+        """Checks the state of the cluster and then the replies that clients got, and records all violations.
+
+        The cluster is checked first, because the final reads at `all` would repair differences between the owners.
+        """
         cluster = self.cluster
         keys = workload.keys
         faults = set(self.scenario.faults)
@@ -172,7 +179,9 @@ class Simulation:
             raise AssertionError("the cluster does not form")
 
     def _read_all(self, workload: Workload) -> list[Ending]:
-        """Read each key at `all`, again if that fails, and then get the records of its owners."""
+        """Reads each key at level `all`, with retries, and returns each read together with the records that the key's owners
+        then have.
+        """
         reader = Client(len(workload.clients), workload, self._rng)
         readings: list[Operation] = []
         for key in workload.keys:
@@ -200,7 +209,7 @@ class Simulation:
         self._scheduler.run_until(done, 4 * self.cluster.config.request_timeout_ms, step_ms=5)
 
     def run_and_report(self) -> Report:
-        """An exception is a violation, too."""
+        """Runs the history, and returns its report. An exception is reported as a violation."""
         try:
             self.run()
         except Exception:
@@ -227,12 +236,16 @@ class Simulation:
         )
 
     def _counts(self) -> bool:
+        """Returns whether the history had enough operations, faults and acknowledgements to prove something."""
         operations = len(self.history.operations)
         enough = operations >= OPERATIONS_MIN and self.history.faults >= FAULTS_MIN
         return enough and self._acknowledged >= ACKNOWLEDGED_SHARE_MIN * operations
 
     def _story(self, violation: Violation) -> list[str]:
-        """The operations on the key, its versions, and all faults, around the operations of the violation and at the end."""
+        """Returns lines that tell, in the order of time, what happened around a violation and at the end of the history.
+
+        They show the operations on the violation's key, the versions of that key, and all faults.
+        """
         lines = [
             (operation.began_ms, operation.describe())
             for operation in self.history.operations
@@ -250,7 +263,7 @@ class Simulation:
 
 
 def is_indexed(seed: int) -> bool:
-    """Whether even the small collections of this history get an index."""
+    """Returns whether the history of this seed gives even small collections an index."""
     return seed // len(MIXES) % 4 > 0
 
 
@@ -263,10 +276,11 @@ def run(
     datacenters: bool = False,
     machines: bool = False,
 ) -> Report:
-    """The history of a seed, with at least so many nodes. The seed also gives the conditions, unless there is a scenario.
+    """Runs the history of a seed, and returns its report.
 
-    `linearizable`: all clients use linearizable keys. `datacenters`: there are two or three. `machines`: each host has
-    several processes.
+    Without a `scenario`, the seed chooses the conditions, with at least `nodes` nodes. With `linearizable`, all clients use
+    linearizable keys. With `datacenters`, there are two or three data centres. With `machines`, each host runs several
+    processes.
     """
     rng = random.Random(seed)
     drawn = Scenario.draw(seed, rng, nodes)

@@ -16,18 +16,21 @@ from ringwise.core.slices import SLICE_MS, Slices
 from ringwise.server.scripting.lua.interpreter import Interpreter, RunCommand
 from ringwise.wire.resp import Request
 
-SLOW_SHARE = 0.1  # of the readings of the clock: a whole slice has passed since the one before
+SLOW_SHARE = 0.1  # At this share of the clock's readings, a whole slice has passed since the previous reading.
 PACED_AT_ONCE = 2  # the steps of a history have few keys
 
 
 def simulated_slices(rng: random.Random) -> Slices:
-    """Those of one process."""
+    """Returns the `Slices` for one simulated process. Its clock jumps ahead by a whole time slice at random readings."""
     return Slices(accumulate(SLICE_MS * (rng.random() < SLOW_SHARE) for _ in count()).__next__)
 
 
 @contextmanager
 def frequent_pauses() -> Iterator[None]:
-    """Meanwhile, a few keys are many. A script may pause before each of its commands, and not when a real timer says so."""
+    """Makes steps pause more often within the `with` block, so that a step on a few keys behaves like a long step.
+
+    A script may then pause before each of its commands, instead of when a real timer says so.
+    """
     run = Interpreter.run
 
     def run_script(

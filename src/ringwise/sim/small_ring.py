@@ -15,7 +15,10 @@ SMALL = merkle_tree.GROUP_SLOTS
 
 @contextmanager
 def small_ring(own_ranges: int = 0) -> Iterator[None]:
-    """Meanwhile, all nodes of this process have the small ring, with room for so many buckets with slots of their own."""
+    """Shrinks the ring to 128 slots for all nodes of this process, within the `with` block.
+
+    It leaves room for `own_ranges` buckets that have slots of their own.
+    """
     constants = (
         ("SLOTS", ring.SLOTS, SMALL),
         ("OWN_SLOTS", ring.OWN_SLOTS, SMALL),

@@ -16,7 +16,10 @@ from ringwise.core.transfer import tree_transfer
 
 @contextmanager
 def small_trees(indexed_bytes: int) -> Iterator[None]:
-    """Collections from this size on have pages of two or three members."""
+    """Lowers the size limits within the `with` block, so that small collections and slots take the code paths of large ones.
+
+    A collection of at least `indexed_bytes` gets an index, whose pages hold two or three members.
+    """
     with (
         patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
         patch.object(tree, "LEAF_BYTES_MAX", 400),

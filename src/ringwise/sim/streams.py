@@ -17,7 +17,10 @@ _AT_THE_END = _CREATE, "XREADGROUP GROUP g last STREAMS @ >", "XPENDING g - + 10
 
 
 class Streams:
-    """One stream has the ids of the clock. In another one, both sides of a partition make the same."""
+    """Runs producers and a consumer group on two streams during the faults of a mixed history.
+
+    One stream takes its ids from the clock. In the other stream, both sides of a partition generate equal ids.
+    """
 
     def __init__(self, cluster: Cluster, rng: random.Random, bucket: str) -> None:
         self._cluster = cluster
@@ -41,12 +44,15 @@ class Streams:
             sent += Pipeline(self._cluster, self._rng.choice(running), [(key, words, "default")], then).operations
 
     def _acknowledge(self, sent: Sequence[Operation]) -> None:
-        """The consumer finishes the first of its entries."""
+        """Schedules an XACK for the first entry that the operation has read, if it was an XREADGROUP with a result."""
         for id_, _ in entries_in(sent[0])[:1]:
             self._cluster.scheduler.after(1.0, self._send, sent[0].key, f"XACK g {id_.decode()}")
 
     def check(self) -> list[Violation]:
-        """When all faults are over, and all copies are equal."""
+        """Reads both streams and their groups a last time, and returns the violations.
+
+        Call it when all faults are over, and all owners have equal records.
+        """
         violations = []
         for key in self._ids:
             machine = self._rng.choice(self._cluster.members)  # one data centre, so each command sees the one before

@@ -36,8 +36,8 @@ class Version:
     stamp: int
     tombstone: bool
     value: bytes
-    seen: Vector  # the dots that it replaces,
-    cloud: frozenset[Dot] = frozenset()  # and those of them beyond a gap
+    seen: Vector  # the dots that it replaces
+    cloud: frozenset[Dot] = frozenset()  # further dots that it replaces, which lie beyond a gap in `seen`
     role: str = ""  # of a version that is no value, such as an expiry or a contribution (core/data/types/counter.py)
     collected: Vector = field(default_factory=dict)  # what tombstone collection had dropped before (V8)
     # No node has stored it, but a later write has covered its dot. A SET does that to a step that is only proposed (R12).
@@ -54,7 +54,7 @@ class Version:
 
 
 class CopyTimes:
-    """When the records that a node stored of a key first covered each dot."""
+    """Remembers, for one node and one key, when the node first stored a record that covers each dot."""
 
     def __init__(self) -> None:
         self._times_ms: defaultdict[bytes, list[float]] = defaultdict(list)  # by actor, for each of its counters
@@ -68,7 +68,7 @@ class CopyTimes:
             self._cloud.setdefault(dot, time_ms)
 
     def first_ms(self, dot: Dot) -> float:
-        """`inf` if the node never had the dot."""
+        """Returns the time at which the node first stored a record that covers the dot, or `inf` if it never did."""
         actor, counter = dot
         times_ms = self._times_ms[actor]
         return min(times_ms[counter - 1] if counter <= len(times_ms) else inf, self._cloud.get(dot, inf))
@@ -76,7 +76,7 @@ class CopyTimes:
 
 @dataclass(slots=True)
 class KeyVersions:
-    """Every version of a key."""
+    """Every version that any node wrote of one key, and when each node stored it."""
 
     by_dot: dict[Dot, Version] = field(default_factory=dict)
     collected: Vector = field(default_factory=dict)  # the dots of records that tombstone collection dropped (V8)
@@ -92,18 +92,26 @@ class KeyVersions:
         )
 
     def visible(self, covered: Vector) -> list[Version]:
-        """The covered versions that no other covered one has seen, also those that are no values."""
+        """Returns the versions within the version vector `covered` that no other version within it has replaced.
+
+        They include tombstones, and other versions that hold no value.
+        """
         versions = [version for dot, version in self.by_dot.items() if covers(covered, dot)]
         return [each for each in versions if not any(other.saw(each.dot) for other in versions if other is not each)]
 
     def may_be_dropped(self, dot: Dot) -> bool:
-        """Whether an owner has dropped the version. Then all may, and another may still have it (V8)."""
+        """Returns whether tombstone collection has dropped this version at some owner. Other owners may then have it or not
+        (V8).
+        """
         version = self.by_dot.get(dot)
         collected = version is not None and covers(self.collected, dot) and (version.tombstone or bool(version.role))
         return collected or dot in self.dropped_members
 
     def with_collected(self, covered: Vector, time_ms: float = inf) -> Vector:
-        """The covered dots, and those that were collected by that time: all owners had them."""
+        """Returns the version vector `covered`, extended by the dots that tombstone collection had dropped by `time_ms`.
+
+        Those dots count as seen, because all owners had them.
+        """
         collected: Vector = next((vector for at_ms, vector in reversed(self.collections) if at_ms <= time_ms), {})
         return {actor: max(covered.get(actor, 0), collected.get(actor, 0)) for actor in covered | collected}
 
@@ -112,8 +120,14 @@ class KeyVersions:
 
 
 class Witness:
+    """Observes every version that simulated nodes write and store, so that checks can compute what readers must see."""
+
     def __init__(self, now_ms: Callable[[], float], *, collection: bool = False) -> None:
-        """`collection`: tombstones are collected. Without it, only fallback nodes drop records, and owners have these."""
+        """Starts with no versions. `collection` says whether tombstones are collected.
+
+        Without collection, dropped records are ignored: only fallback nodes drop records then, and the owners still have
+        them.
+        """
         self._now_ms = now_ms
         self._collection = collection
         self.hosts: dict[str, str] = {}
@@ -128,7 +142,11 @@ class Witness:
     def dots_issued(
         self, node: str, node_id: bytes, old: bytes, new: bytes, context: Context | None, count: int = 1
     ) -> None:
-        """A node made the record `new` from `old` by a write with `context` (None: it has seen `old`), with `count` new dots."""
+        """Notes the `count` new versions with which a node has turned the record `old` into `new`.
+
+        `context` is what the write had seen, or None if it had seen all of `old`. Raises AssertionError if the number of new
+        dots is not `count`.
+        """
         seen = seen_dots(old)
         added = [
             sibling
@@ -160,7 +178,10 @@ class Witness:
         self.keys[key_of(row_key)].copies[node].add(decoded[new], self._now_ms())
 
     def _add_versions(self, node: str, key: bytes, new: bytes, state: Record) -> None:
-        """Look at a record that no node has stored before."""
+        """Adds the issued versions that a newly stored record covers to the versions of its key.
+
+        Reports a violation for a sibling that no node issued, or that differs from the write which got its dot.
+        """
         for actor, last in (*state.vector, *state.cloud):
             issued = self._issued.get(actor, {})
             for counter in sorted(each for each in issued if each <= last):
@@ -193,7 +214,10 @@ class Witness:
         versions.by_dot[dot] = version
 
     def record_dropped(self, row_key: bytes, old: bytes, wall_ms: int) -> None:
-        """An owner dropped a record. If it was dead, its dots count as covered from now on (V8); if not, the checks miss it."""
+        """Notes that an owner has dropped a record. If the record was dead, its dots count as collected from now on (V8).
+
+        A live record is not noted, so the checks will report it as missing.
+        """
         if self._collection and is_dead(old, wall_ms) and not row_key.startswith(HINTS.prefix):
             versions = self.keys[key_of(row_key)]
             for actor, counter in record.unpack(old).vector:  # it may lack its values
@@ -201,7 +225,10 @@ class Witness:
             versions.collections.append((self._now_ms(), dict(versions.collected)))
 
     def record_replaced(self, row_key: bytes, old: bytes, new: bytes, wall_ms: int) -> None:
-        """An owner put a record over another one. Versions of removed members, and no others, may be dropped on this way (V8)."""
+        """Notes which versions of removed members an owner has dropped by replacing the record `old` with `new`.
+
+        Tombstone collection may drop only such versions in this way (V8), so no others are noted.
+        """
         if not self._collection or row_key.startswith(HINTS.prefix):
             return
         members = removed_members(old, wall_ms)
@@ -216,7 +243,7 @@ class Witness:
 
 
 class NoWitness(Witness):
-    """For histories in which only the replies to clients are checked."""
+    """A witness that notes nothing, for histories in which only the replies to clients are checked."""
 
     def _ignore(self, *arguments: object, **keywords: object) -> None:
         """Notes nothing."""
@@ -233,7 +260,7 @@ def covers(vector: Vector, dot: Dot) -> bool:
 
 
 def show_dot(dot: Dot) -> str:
-    """`node/incarnation/key epoch:counter`, with the first digits of node and incarnation."""
+    """Formats a dot as `node/incarnation/key epoch:counter`, with only the first hex digits of the node and the incarnation."""
     actor = dot[0]
     return f"{actor[:2].hex()}/{actor[6:8].hex()}/{int.from_bytes(actor[10:], 'big')}:{dot[1]}"
 

@@ -27,6 +27,8 @@ from ringwise.storage.store import Store
 
 
 class WitnessedDots(DotSource):
+    """A source of dots that tells the witness of each new version."""
+
     __slots__ = ("_name", "_node_id", "_witness")
 
     def __init__(self, witness: Witness, name: str, node_id: NodeId, incarnation: bytes, next_epoch: int) -> None:
@@ -71,6 +73,8 @@ class WitnessedDots(DotSource):
 
 
 class WitnessedStore(Store):
+    """A store that tells the witness of each record that it stores or drops."""
+
     witness: Witness
     name: str
     wall_ms: Callable[[], int]  # later than all clocks of the history
@@ -115,7 +119,7 @@ class WitnessedStore(Store):
 
 
 class WitnessedNode(Node):
-    """Finds the tombstone of each DEL, which has no value to identify it."""
+    """A node that records which tombstone each DEL wrote, since a DEL has no value that would identify its version."""
 
     store: WitnessedStore
     witness: Witness
@@ -136,7 +140,10 @@ class WitnessedNode(Node):
         run(key, step, level, sink, index, bucket)
 
     def _take_delete(self, key: bytes, level: Level) -> Operation | None:
-        """Returns the DEL that begins now, if it is known."""
+        """Removes and returns the pending DEL of this key on the connection that is being served, or None if there is none.
+
+        It prefers a DEL with the given level.
+        """
         if self.deletes is None:
             return None
         open_ = [each for each in self.deletes if each.key == key and each.outcome == "open"]
@@ -148,7 +155,11 @@ class WitnessedNode(Node):
 
 
 class DeleteSink(Sink):
-    """The state may have tombstones of other deletes. Only that of this one has seen exactly the state that it read."""
+    """Passes the result of a DEL on to another sink, and records the dot of the DEL's tombstone in its operation.
+
+    The record may also have tombstones of other deletes. Only the tombstone of this DEL has seen exactly the state that it
+    read.
+    """
 
     def __init__(self, sink: Sink, delete: Operation, versions: KeyVersions) -> None:
         self._sink = sink

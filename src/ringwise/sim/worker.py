@@ -25,7 +25,11 @@ class VirtualWorker:
         delay_ms: Callable[[], float],
         begin_turn: Callable[[], None],
     ) -> None:
-        """`later` runs a call after a delay, unless the process dies before. `begin_turn` is called before each result."""
+        """Creates an idle worker.
+
+        `later` runs a call after a delay, unless the process has died by then. `delay_ms` draws how long a piece of work
+        takes. `begin_turn` is called before each result is delivered.
+        """
         self._later = later
         self._rng = rng
         self._delay_ms = delay_ms

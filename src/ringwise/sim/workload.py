@@ -23,7 +23,7 @@ TIMEOUT_MS = 6_000.0
 PAUSE_FACTOR = 1.15  # scales the pauses, so that a history has enough operations although clients wait for dead nodes
 MOVES = 0.1  # how often a client moves to another node first, so that no node is without clients
 FAR_S = b"864000"  # an expiry after the end of the history: it only gives the version another form
-CONTEXTS_MAX = 4  # that a client remembers of a key
+CONTEXTS_MAX = 4  # A client remembers so many causal contexts of each key.
 COUNTER_BITS = 62
 SCORE_BITS = 52  # a score is a double
 
@@ -75,7 +75,7 @@ class Mix:
     policies: int = 0  # keys in each of the buckets that have rules of their own (checks/bucket_rules.py)
     tag: bytes = b""  # before each key. A hashtag puts all keys into one slot
     operations: int = 1_000
-    stampede: float = 0.25  # how often a client starts one
+    stampede: float = 0.25  # the chance that all clients turn to one key at once
     scans: float = 0.0  # how often a client begins a scan; it then takes a page with each of its next commands
     scan_counts: tuple[int, ...] = (1, 3, 10, 1000)  # keys in a page. With few, a scan lasts for much of the history
 
@@ -137,6 +137,8 @@ DELETIONS = Mix(
 
 
 class Client:
+    """A simulated Redis client that sends random commands, and records their replies in the history."""
+
     def __init__(self, number: int, workload: "Workload", rng: random.Random) -> None:
         self.number = number
         self.open: deque[list[Operation]] = deque()  # by command, in the order in which they were sent
@@ -185,7 +187,11 @@ class Client:
     # The workload calls these.
 
     def send(self, key: bytes | None = None) -> None:
-        """Send one to three commands, the first of them about this key, unless the client still waits for replies."""
+        """Sends one to three random commands, and perhaps the next page of a scan. Does nothing while replies are
+        outstanding.
+
+        If `key` is given, the first command uses that key, provided that its type fits.
+        """
         if self.open:
             return
         rng = self._rng
@@ -208,7 +214,7 @@ class Client:
         self._connection.send(b"".join(requests))
 
     def ask(self, server: Machine, kind: str, key: bytes, level: str) -> Operation:
-        """Send one command to this server."""
+        """Sends one command of the given kind to this server, and returns its operation without waiting for the reply."""
         if self._connection is None or self._node != server.name:
             self.leave()
             self._connect(server)
@@ -234,7 +240,9 @@ class Client:
     # Commands.
 
     def _draw(self, key: bytes) -> bytes:
-        """The request of a random command, about this key if its type fits."""
+        """Draws a random command, records its operation, and returns the encoded request. It uses `key` if the key's type
+        fits.
+        """
         rng = self._rng
         workload = self._workload
         kind = workload.any_kind()
@@ -270,7 +278,7 @@ class Client:
         return self._request([operation], *command_of(operation, option), at_level=at_level)
 
     def _draw_call(self, key: bytes) -> bytes:
-        """A command on a linearizable key."""
+        """Draws a random command on a linearizable key, records its operation, and returns the encoded request."""
         operation = self._begin("call", key, "linearizable")
         value = operation.value
         seen = self._seen.get(key, b"nothing")
@@ -290,7 +298,11 @@ class Client:
         return self._request([operation], name, key, *arguments, at_level=True)
 
     def _request(self, operations: list[Operation], *words: bytes, at_level: bool = False) -> bytes:
-        """Encode the command of these operations, and note that replies will come. Its bucket is selected just for it."""
+        """Returns the encoded command for these operations, and notes that they wait for a reply.
+
+        With `at_level`, the command names its level with RW.AT. For another bucket than 0, a SELECT comes before and after
+        the command.
+        """
         first = operations[0]
         for operation in operations:
             operation.command = b" ".join(words).decode()
@@ -303,7 +315,10 @@ class Client:
         return encode_command(b"SELECT", b"%d" % bucket) + request + encode_command(b"SELECT", b"0")
 
     def _next_page(self) -> list[bytes]:
-        """The request for the next page of a scan, if there is a scan or one begins now."""
+        """Returns a list with the request for the next page of the client's scan, or an empty list if it has no scan.
+
+        A client without a scan sometimes begins one here.
+        """
         rng = self._rng
         workload = self._workload
         scan = self._scan
@@ -319,7 +334,7 @@ class Client:
         return [self._request([page], b"SCAN", b"%d" % scan.cursor, b"COUNT", b"%d" % scan.count, at_level=True)]
 
     def _begin(self, kind: str, key: bytes, level: str) -> Operation:
-        """Add an operation to the history, with the value, member or amount that identifies it."""
+        """Adds a new operation to the history and returns it. A write gets a value, member or amount that identifies it."""
         workload = self._workload
         operations = workload.history.operations
         number = len(operations)
@@ -348,7 +363,7 @@ class Client:
         return operation
 
     def _finish(self, operation: Operation, reply: Any) -> None:
-        """Note the reply."""
+        """Records a reply in its operation, and remembers the contexts, values and scan cursor that later commands need."""
         operation.end(self._workload.scheduler.now_ms, reply)
         if operation.outcome != "ok":
             return
@@ -417,7 +432,7 @@ class Workload:
         self._keys = [mix.tag + b"k%d" % number for number in range(mix.keys)]
         self._keys += [b"b%d" % number for number in range(mix.others)]
         self._keys += [b"%s%d" % (letter, number) for letter in RULED for number in range(mix.policies)]
-        self.keys = list(self._keys)  # all whose value stays
+        self.keys = list(self._keys)  # the keys that are read at the end: all but short-lived and linearizable keys
         self.typed_keys: dict[str, list[bytes]] = {}  # by kind of operation
         for letter, count, kinds in (
             (b"n", mix.counters, ("incr", "once", "count")),
@@ -445,7 +460,7 @@ class Workload:
             self.rest(client)
 
     def rest(self, client: Client) -> None:
-        """A client that waits for no reply pauses, and then continues."""
+        """Schedules a client's next commands after a random pause, unless the client is already pausing or waits for a reply."""
         if client.number not in self._resting and not client.open:
             self._resting.add(client.number)
             self.scheduler.after(self._rng.expovariate(1.0) * self._pause_ms, self._continue, client)
@@ -460,7 +475,7 @@ class Workload:
         return self._rng.choices(*self._levels)[0]
 
     def next_bit(self, key: bytes) -> int:
-        """A power of two that was not yet added to the number under this key, or 0 if there is none left."""
+        """Returns a power of two that no earlier increment of this key has used, or 0 if all are used up."""
         bit = self._bits[key]
         self._bits[key] += 1
         return 1 << bit if bit < (SCORE_BITS if key in self.typed_keys["zincr"] else COUNTER_BITS) else 0
@@ -478,7 +493,9 @@ class Workload:
 
 
 def command_of(operation: Operation, option: bytes = b"") -> list[bytes]:
-    """The command for each kind of operation."""
+    """Returns the words of the Redis command for an operation. `option` is an option of SET, or the milliseconds of a short
+    expiry.
+    """
     key = operation.key
     value = operation.value
     amount = b"%d" % operation.amount
@@ -519,5 +536,5 @@ def encode_command(*words: bytes) -> bytes:
 
 
 def _as_map(reply: Any) -> dict[bytes, Any]:
-    """A map in RESP2 is a list of names and values in turn."""
+    """Converts a RESP2 map, which is a flat list of alternating names and values, to a dict."""
     return dict(zip(reply[::2], reply[1::2], strict=True))

@@ -26,7 +26,10 @@ ROUNDS_MAX = 6
 
 
 def check_repairs(cluster: Cluster, keys: Sequence[bytes], rounds: bool, faults: set[str]) -> Iterator[Violation]:
-    """`rounds`: whether the scenario has anti-entropy. If not, only the trees are checked."""
+    """Checks the Merkle trees. With `rounds`, it also runs anti-entropy, and checks that the owners of each key then agree.
+
+    If none of the `faults` can lose a frame, anti-entropy must not have exchanged any key.
+    """
     yield from check_trees(cluster)
     if not rounds:
         return
@@ -41,7 +44,7 @@ def check_repairs(cluster: Cluster, keys: Sequence[bytes], rounds: bool, faults:
 
 
 def run_round(cluster: Cluster) -> bool:
-    """Compare each node with its peers. Return whether there were differences, or some comparison did not end."""
+    """Runs one round of anti-entropy on all nodes. Returns whether it found differences, or a comparison did not finish."""
     tallies = [node.repair.tally for node in cluster.nodes]
     before = sum(tally.differing + tally.unanswered for tally in tallies)
     for node in cluster.nodes:
@@ -78,7 +81,9 @@ def check_trees(cluster: Cluster) -> Iterator[Violation]:
 
 
 def live_records(machine: Machine) -> dict[bytes, bytes]:
-    """The records that a node has in memory and on disk, by row key."""
+    """Returns the records that a node has in memory or on disk, by row key. Records of flushed or dropped buckets are left
+    out.
+    """
     node = machine.node
     assert node is not None
     records = {split_storage_key(key)[1]: record for key, record in machine.medium.opened().items()}
@@ -101,7 +106,10 @@ def _build_tree(records: dict[bytes, bytes]) -> MerkleTree:
 def _wrong_counts(
     store: Store, live: Collection[bytes], records: dict[bytes, bytes]
 ) -> Iterator[tuple[bytes, tuple[int, int], tuple[int, int]]]:
-    """(bucket, its counts of records and keys, the true ones). Nobody knows what a damaged record was."""
+    """Yields (bucket prefix, the store's counts, the true counts) for each bucket whose counts of records and keys are wrong.
+
+    It skips slots whose tree is not ready, and slots with a damaged record, since nobody knows what that record was.
+    """
     wanted = bytearray(store.tree.ready)
     for row_key in (row_key for row_key, record in records.items() if not is_intact(record)):
         wanted[slot_of_row(row_key)] = 0

@@ -29,12 +29,14 @@ FAILURES = 0.1  # how often the function fails
 
 
 def union(values: Iterable[bytes]) -> bytes:
-    """The merge function: a value is a list of parts, and the result has all of them."""
+    """Merges comma-separated lists into one sorted list without duplicates. It is the merge function of simulated buckets."""
     return b",".join(sorted({part for value in values for part in value.split(b",")}))
 
 
 def expected_values(visible: Sequence[Version], reading: Operation, history: History) -> tuple[set[bytes], set[bytes]]:
-    """The values that a read of these versions must show, and those that it may show."""
+    """Returns the values that a read must show and the values that it may show, given the visible versions and the bucket's
+    rules.
+    """
     values = {version.value for version in visible if not (version.tombstone or version.role)}
     bucket = bucket_of(reading.key)
     if bucket == LAST_WINS and visible:
@@ -52,13 +54,13 @@ def expected_values(visible: Sequence[Version], reading: Operation, history: His
 
 
 def may_have_expired(write: Operation, time_ms: float, history: History) -> bool:
-    """Whether the value may have expired by that time."""
+    """Returns whether the bucket's time to live may have removed the written value by `time_ms`, allowing for clock skew."""
     expiry_ms = write.began_ms + 1000 * TTL_S - history.clock_difference_ms
     return bucket_of(write.key) == EXPIRING and expiry_ms <= time_ms
 
 
 def check_bucket_rules(operations: Sequence[Operation], versions: KeyVersions, history: History) -> Iterator[Violation]:
-    """Check the operations on one key."""
+    """Yields the violations of the bucket's conflict policy or time to live among the operations on one key."""
     bucket = bucket_of(operations[0].key)
     if bucket == LAST_WINS:
         for reading in operations:
@@ -77,7 +79,7 @@ def check_bucket_rules(operations: Sequence[Operation], versions: KeyVersions, h
 
 
 def _check_merged(operations: Sequence[Operation], versions: KeyVersions) -> Iterator[Violation]:
-    """The function made each value that no client wrote."""
+    """Checks that each value which no client wrote is the result of the merge function for the versions that it replaces."""
     written = {operation.value for operation in operations}
     for version in versions.by_dot.values():
         if not version.tombstone and version.value not in written:

@@ -12,7 +12,11 @@ from ringwise.sim.history import Operation, Violation
 def check_jobs(
     operations: Sequence[Operation], jobs: Collection[bytes], was_away: Callable[[Operation], bool]
 ) -> Iterator[Violation]:
-    """The operations on one key, which have left none of its `jobs` in it. A counter has no jobs."""
+    """Yields a violation for each job or counter value that two clients got, and for jobs that may have been lost.
+
+    `operations` are all operations on one key, and must have emptied the queue. `jobs` is empty for a counter. `was_away`
+    tells whether an operation's node had a fault, which excuses an unknown outcome.
+    """
     key = operations[0].key
     takers = dict[object, Operation]()
     for each in operations:

@@ -51,7 +51,7 @@ Parts = dict[bytes, bytes]
 
 @dataclass(frozen=True)
 class Effect:
-    """What a command does to one part, at some moment between the two times."""
+    """What a command does to one part of a key, such as a field or a member, at some moment between the two times."""
 
     operation: Operation | None  # None: the key was absent at first
     value: bytes | None
@@ -63,7 +63,11 @@ class Effect:
 def check_last_write(
     operations: Sequence[Operation], reading: Operation, skew_ms: float = 0.0, cache: bool = False
 ) -> Iterator[Violation]:
-    """`operations` are those of one key. `reading` came after all of them, and after all expiries in milliseconds."""
+    """Yields a violation if the final read of a key does not show the last acknowledged write of each of its parts.
+
+    `operations` are all operations on the key. `reading` came after all of them, and after all short expiries. Writes that
+    are closer than `skew_ms` count as concurrent. With `cache`, the key may have been evicted.
+    """
 
     def is_before(first: Effect, second: Effect) -> bool:
         return first.ended_ms + skew_ms < second.began_ms
@@ -85,7 +89,9 @@ def check_last_write(
     popped: list[bytes] = []
 
     def is_popped(part: bytes) -> bool:
-        """Counts an element as taken, if there is a pop with an unknown outcome for it, and for each one so far."""
+        """Counts a missing element as popped, and returns whether the pops with unknown outcomes can explain all elements
+        counted so far.
+        """
         popped.append(part)
         return any(
             all(_can_reach(pop, each, writes, shown) for pop, each in zip(pops, popped, strict=True))
@@ -116,7 +122,11 @@ def check_last_write(
 
 
 def may_have_written(operation: Operation) -> bool:
-    """A reply of nil or 0 says that a condition did not hold. DEL has none."""
+    """Returns whether an operation may have changed its key.
+
+    A refused operation has not, and neither has one whose reply of nil or 0 says that its condition did not hold. DEL, HSET
+    and SADD count as writes whatever they reply.
+    """
     if operation.outcome != "ok":
         return operation.outcome != "refused"
     if operation.call[0] == b"LINSERT":
@@ -125,7 +135,11 @@ def may_have_written(operation: Operation) -> bool:
 
 
 def _can_reach(pop: Operation, element: bytes, writes: Sequence[Operation], shown: Parts) -> bool:
-    """A pop may have missed other writes. But it does not pass an element that came with this one, and is still there."""
+    """Returns whether a pop may have taken this element of a list.
+
+    A pop may have missed other pushes. But it cannot pass over an element of the same push that is still in the list
+    (`shown`).
+    """
     name, *pushed = next(each.call for each in writes if element in _written(each))
     if name == b"LINSERT":
         return True
@@ -171,7 +185,9 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
 
 
 def _missed(increment: Operation, reset: Operation, writes: Sequence[Operation]) -> bool:
-    """Whether the reply of an increment shows that it added to another value than the one that a SET, DEL or expiry left (V9)."""
+    """Returns whether the reply of an INCRBY shows that it had not seen `reset`, which is a SET, DEL or expiry of its counter
+    (V9).
+    """
     if increment.call[0] != b"INCRBY":
         return False
     total = _shown("counter", increment.reply).keys() - _written(increment).keys()
@@ -181,7 +197,10 @@ def _missed(increment: Operation, reset: Operation, writes: Sequence[Operation])
 
 
 def _goes_on_with(part: bytes, increment: Operation, writes: Sequence[Operation]) -> bool:
-    """Whether an increment has added to a sum with this part, which a DEL says that it has not found (V5)."""
+    """Returns whether an increment may have carried the earlier increment `part` past a DEL that replied 0 (V5).
+
+    Such a DEL has not found the counter, so a later increment may go on from the old sum.
+    """
     if not any(each.call[0] == b"DEL" and each.outcome == "ok" and not each.reply for each in writes):
         return False
     if increment.outcome == "ok":

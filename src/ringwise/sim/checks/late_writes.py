@@ -9,7 +9,10 @@ from ringwise.sim.history import Operation, Violation
 
 
 def check_late_write(first: Operation, second: Operation, reading: Operation) -> Iterator[Violation]:
-    """`first` and `second` are the last two writes of a key, and `reading` has come after all faults."""
+    """Yields a violation if the write `second` was acknowledged, but the final read of its key does not show it.
+
+    `first` and `second` are the last two writes of the key, and `reading` came after all faults.
+    """
     expected = None if second.call[0] == b"DEL" else second.call[-1]
     if second.outcome == "ok" and reading.reply != expected:
         yield Violation("late", reading.key, f"{first} hides {second}", (first, second, reading))

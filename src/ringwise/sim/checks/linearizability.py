@@ -55,27 +55,30 @@ class Call:
 
 
 class Model(ABC, Generic[State]):
-    """A type of Redis, for one key.
+    """The sequential behaviour of one key of some Redis type, against which concurrent calls are checked.
 
-    Calls depend on facts: that a register has a certain value.
+    A *fact* is a value that the key has. The search uses facts to abandon an order early, when a reply needs a value that is
+    gone for good.
     """
 
     absent: State  # the state of a key that does not exist
 
     @abstractmethod
     def replies(self, state: State, command: Command) -> Mapping[Reply, State]:
-        """Each reply that the command can get, with the state after it. Empty if Redis refuses the command."""
+        """Returns each reply that the command can get in this state, mapped to the state after it. It is empty if Redis
+        refuses.
+        """
 
     def lost_facts(self, before: State, after: State) -> list[Fact]:
-        """What was true before, and is not true after. Without facts, the search does not look ahead."""
+        """Returns the facts that hold in the state `before`, but not in `after`. The default of none turns the look-ahead off."""
         return []
 
     def needs(self, call: Call, fact: Fact) -> bool:
-        """Whether the reply fits only where the fact is true."""
+        """Returns whether the call's reply is possible only in a state in which the fact holds."""
         return False
 
     def may_restore(self, call: Call, fact: Fact) -> bool:
-        """Whether the call may make the fact true."""
+        """Returns whether the call may make the fact hold again. The default is True, which is always safe."""
         return True
 
 
@@ -149,7 +152,11 @@ class Explanation:
 
 
 def check(calls: Iterable[Call], model: Model[State], limit: int = LIMIT) -> Explanation | None:
-    """None if the calls on one key are linearizable. `limit`: how many configurations to visit or compare at most."""
+    """Returns None if the calls on one key are linearizable, and otherwise an explanation.
+
+    `limit` bounds how many configurations the search visits or compares. If the search reaches the limit, the explanation
+    says that it is undecided.
+    """
     calls = sorted(calls, key=lambda call: call.began_ms)
     search = _Search(calls, model, limit)
     if search.finds_order():
@@ -164,7 +171,7 @@ def check(calls: Iterable[Call], model: Model[State], limit: int = LIMIT) -> Exp
 
 
 def check_register(key: bytes, history: History) -> list[Violation]:
-    """Checks the commands on a linearizable key."""
+    """Returns a violation if the commands on a linearizable key fit no single order, and otherwise an empty list."""
     operations = [each for each in history.operations if each.kind == "call" and each.key == key]
     calls = [
         Call(each.client, each.began_ms, each.ended_ms, each.call, each.reply, each.outcome)
@@ -187,23 +194,24 @@ def check_register(key: bytes, history: History) -> list[Violation]:
 
 
 class _Configuration(NamedTuple, Generic[State]):
-    """The end of an order. Sets of calls are bit sets."""
+    """A point of the search: the calls that are ordered so far, as bit sets, and the state after them."""
 
-    calls: int  # with a reply
+    calls: int  # the calls that got a reply
     unknown_calls: int
     state: State
     previous: _Configuration[State] | None
     last_calls: tuple[Call, ...]  # unknown ones, and then one with a reply
 
 
-_Way: TypeAlias = tuple[
-    State, int, tuple[Call, ...]
-]  # a state, the unknown calls so far, and the last of them in order
+# A state, the bit set of all unknown calls that are used so far, and the unknown calls that have just led to the state.
+_Way: TypeAlias = tuple[State, int, tuple[Call, ...]]
 
 
 class _Search(Generic[State]):
+    """A depth-first search for an order of the calls on one key that explains all their replies."""
+
     def __init__(self, calls: list[Call], model: Model[State], limit: int, looks_ahead: bool = True) -> None:
-        """`calls`: by their start."""
+        """Prepares the search. `calls` must be sorted by their start."""
         self.calls = [call for call in calls if call.outcome == "ok"]
         self.unknown_calls = [call for call in calls if call.outcome in ("unknown", "open")]
         # Equal unknown calls are used in the order of their starts. This is the bit of the one before each, or 0.
@@ -244,7 +252,11 @@ class _Search(Generic[State]):
         return Explanation(decided, order, self.longest.state, candidates)
 
     def _is_new(self, visited: list[int], unknown_calls: int) -> bool:
-        """Whether all configurations visited before, with the same state, need another unknown call."""
+        """Returns whether a configuration is worth visiting, and if so adds it to `visited` and charges the budget.
+
+        `visited` has the bit sets of unknown calls with which the same state was reached before. The configuration is not new
+        if one of them is a subset of `unknown_calls`.
+        """
         if any(each & unknown_calls == each for each in visited):
             return False
         self.budget -= 1 + len(visited)
@@ -252,7 +264,10 @@ class _Search(Generic[State]):
         return True
 
     def _candidates(self, calls: int) -> list[int]:
-        """The calls that may be next, because no other one ended before they began. The first to end is first."""
+        """Returns the indexes of the calls that may come next after the bit set `calls`, sorted by their end.
+
+        A call may come next if no other remaining call ended before it began.
+        """
         candidates: list[int] = []
         rest = ~calls & ((1 << len(self.calls)) - 1)
         first_end_ms = inf
@@ -285,7 +300,11 @@ class _Search(Generic[State]):
                     yield successor
 
     def _successor(self, last: _Configuration[State], way: _Way[State], number: int) -> _Configuration[State] | None:
-        """Go the way, and then put the call at the end of the order. None if it does not fit, or leads nowhere."""
+        """Returns the configuration that extends `last` by the unknown calls of `way`, and then by the call at index
+        `number`.
+
+        Returns None if the call's reply does not fit, or if a value would be lost for good that a remaining call needs.
+        """
         state, unknown_calls, way_calls = way
         call = self.calls[number]
         replies = self.replies(state, call.command)
@@ -301,7 +320,9 @@ class _Search(Generic[State]):
         return _Configuration(calls, unknown_calls, after, last, (*way_calls, call))
 
     def _dependent_calls(self, fact: Fact) -> tuple[int, int, int]:
-        """Bit sets: the calls that need the fact, those that may restore it, and the unknown ones that may."""
+        """Returns three bit sets: the calls that need the fact, the calls that may restore it, and the unknown calls that may
+        restore it.
+        """
         return (
             sum(1 << number for number, call in enumerate(self.calls) if self.model.needs(call, fact)),
             sum(1 << number for number, call in enumerate(self.calls) if self.model.may_restore(call, fact)),
@@ -309,7 +330,11 @@ class _Search(Generic[State]):
         )
 
     def _ways(self, state: State, unknown_calls: int, begun: int) -> list[_Way[State]]:
-        """Where the first `begun` unknown calls can lead from a state, the shortest ways first."""
+        """Returns the states that calls of unknown outcome can lead to from `state`, each with the calls that it takes,
+        shortest first.
+
+        Only the first `begun` unknown calls are tried, without those that are already in the bit set `unknown_calls`.
+        """
         visited: defaultdict[State, list[int]] = defaultdict(list, {state: [unknown_calls]})
         ways: list[_Way[State]] = [(state, unknown_calls, ())]
         for before, calls_before, way_calls in ways:

@@ -28,7 +28,9 @@ STEP_MS = 100.0
 
 
 def unsettled(cluster: Cluster) -> list[str]:
-    """What the machines have still to do, until the changes of the members are over."""
+    """Returns a text for each machine that is down, or has work left from a change of the members. It is empty when all is
+    done.
+    """
     return [text for machine in cluster.machines if (text := _state(machine))]
 
 
@@ -65,7 +67,7 @@ def _check_moved(cluster: Cluster) -> Iterator[Violation]:
 
 
 def _state(machine: Machine) -> str:
-    """What the machine has still to do; empty if nothing."""
+    """Returns a text that says why the machine has not settled after a change of the members, or "" if it has."""
     node = machine.node
     if node is None:
         return "" if machine.spare else f"{machine.name} is down"
@@ -88,7 +90,11 @@ def _surplus(machine: Machine) -> Iterator[bytes]:
 
 
 def check_versions(cluster: Cluster) -> Iterator[Violation]:
-    """Go through the times at which machines got documents, and compare the machines with the same owners of a slot."""
+    """Checks that nodes with different epochs could never form a write quorum and a read quorum of a slot that miss each
+    other.
+
+    It replays the times at which the machines got each document, and yields at most one violation.
+    """
     names = {member.id: member.name for document in cluster.documents() for member in document.members}
     epochs = sorted(document.epoch for document in cluster.documents() if document.formed)
     known: dict[str, int] = {}  # by machine: the index of its epoch
@@ -118,7 +124,9 @@ def check_versions(cluster: Cluster) -> Iterator[Violation]:
 
 
 def _versions(history: Sequence[Replicas]) -> list[Replicas]:
-    """By epoch: the replicas of a slot. The same object, as long as they do not change."""
+    """Returns a slot's owners for each epoch, with equal neighbours replaced by one object, so that `id` identifies each
+    period.
+    """
     versions = [history[0]]
     for replicas in history[1:]:
         versions.append(versions[-1] if replicas == versions[-1] else replicas)
@@ -126,7 +134,12 @@ def _versions(history: Sequence[Replicas]) -> list[Replicas]:
 
 
 def check_votes(cluster: Cluster) -> Iterator[Violation]:
-    """Check the writes whose slot was in one phase of a move, as far as their coordinators knew, from their dots on."""
+    """Checks that each write acknowledged during a move of its slot was stored by W of the old owners and by W of the new
+    owners.
+
+    It skips a write if the move advanced, as the coordinator saw it, between the creation of the version and the
+    acknowledgement.
+    """
     names = {member.id: member.name for document in cluster.documents() for member in document.members}
     for key in histories_by_key(cluster.history, cluster.witness).values():
         slot = slot_of(key.key)
@@ -146,7 +159,7 @@ def check_votes(cluster: Cluster) -> Iterator[Violation]:
 
 
 def _replicas(cluster: Cluster, slot: int, machine: str, from_ms: float, to_ms: float) -> Replicas | None:
-    """The replicas of a slot that a machine knew all that time; None if they changed."""
+    """Returns the owners of a slot as a machine knew them throughout this period, or None if they changed meanwhile."""
     first = _epoch_at(cluster, machine, from_ms)
     later = [epoch for time_ms, epoch in cluster.epochs[machine] if from_ms < time_ms <= to_ms]
     known = {cluster.replica_sets[epoch][slot] for epoch in (first, *later) if epoch}
@@ -158,7 +171,10 @@ def _epoch_at(cluster: Cluster, machine: str, at_ms: float) -> int:
 
 
 def count_holders(key: KeyHistory, write: Operation, names: list[str]) -> int:
-    """How many of these machines had a version of the write when it was acknowledged."""
+    """Returns how many of the named machines had stored the write when it was acknowledged.
+
+    If the write has several versions, the version with the most copies counts.
+    """
     copies = key.versions.copies
     return max(
         sum(copies[name].first_ms(version.dot) <= write.ended_ms for name in names)

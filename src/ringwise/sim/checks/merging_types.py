@@ -26,12 +26,12 @@ MEMBER_READS = frozenset({"members", "fields", "scores"})
 
 
 def is_merging(operations: Iterable[Operation]) -> bool:
-    """Whether a key has such a type."""
+    """Returns whether the operations treat their key as a counter, set, hash, sorted set or HyperLogLog."""
     return any(operation.kind in INCREMENTS | ADDITIONS | {"pfadd"} for operation in operations)
 
 
 def check_merging(operations: list[Operation]) -> Iterator[Violation]:
-    """Check the operations on one key."""
+    """Yields the violations among the operations on one counter, set, hash, sorted set or HyperLogLog."""
     yield from _check_sums(operations)
     yield from _check_members(operations)
     yield from _check_elements(operations)
@@ -62,7 +62,7 @@ def _check_sums(operations: list[Operation]) -> Iterator[Violation]:
 
 
 def _sum_shown(reading: Operation, kind: str) -> int | None:
-    """The sum in a reply, None if it shows several."""
+    """Returns the number that a reply shows, or None if it shows several siblings. `kind` is the kind of the key's increments."""
     if reading.kind == "inspect":
         if kind in ("hincr", "zincr"):
             return _decode_collection(reading)[1]
@@ -71,7 +71,7 @@ def _sum_shown(reading: Operation, kind: str) -> int | None:
 
 
 def _decode_collection(reading: Operation) -> tuple[list[bytes], int]:
-    """The members and the number in the reply of an `RW.GET`, which shows a collection as JSON."""
+    """Returns the members of a collection and the number under NUMBER (or 0), from the JSON in the reply of an `RW.GET`."""
     shown: Any = msgspec.json.decode(reading.siblings[0]) if reading.siblings else []
     if isinstance(shown, list) and not all(isinstance(each, list) for each in shown):
         return [member.encode() for member in shown], 0  # a set
@@ -108,9 +108,9 @@ def _check_members(operations: list[Operation]) -> Iterator[Violation]:
 
 
 def _check_elements(operations: list[Operation]) -> Iterator[Violation]:
-    """`GET` shows the registers of a HyperLogLog. None may be less than what an added element set it to.
+    """Checks that each read of a HyperLogLog has registers at least as high as the elements that it must see have set them.
 
-    A register that is too great is no sign of an error, because other elements may have set it.
+    A register that is too high is no sign of an error, because other elements may have set it.
     """
     additions = [(each, of_elements([each.value])) for each in operations if each.kind == "pfadd"]
     for reading in operations if additions else ():

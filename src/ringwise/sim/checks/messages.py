@@ -16,7 +16,13 @@ from ringwise.sim.history import Operation, Violation
 def check_published(
     operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool
 ) -> Iterator[Violation]:
-    """Each operation publishes its `value`. A step also increments the key, and its reply has the sum."""
+    """Yields the violations in the messages that a subscriber, named by `where`, has got on one channel.
+
+    No message may come twice, unpublished, or before an earlier message of its connection. With `is_calm` (no faults), all
+    messages must come, and those of transactions and scripts in the order in which these ran.
+
+    Each operation publishes its `value`. A transaction or script also increments the key, so its reply shows that order.
+    """
     key = operations[0].key
     sent = {each.value: each for each in operations if each.outcome != "refused"}
     if len(sent.keys() & got) < len(got):
@@ -36,7 +42,14 @@ def check_published(
 
 
 def check_events(operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool) -> Iterator[Violation]:
-    """Each operation is a SET of one byte, or adds one byte or element and replies with the length. Its `value` is its event."""
+    """Yields the violations in the events of one key that a subscriber, named by `where`, has got.
+
+    There may be no event without a change. With `is_calm` (no faults), each change must succeed and have its event, in an
+    order that explains the replies.
+
+    Each operation either sets the key to one byte, or adds one byte or element and replies with the length. Its `value` is
+    the name of its event.
+    """
     key = operations[0].key
     changes = [each for each in operations if each.outcome != "refused"]
     if surplus := Counter(got) - Counter(each.value for each in changes):
@@ -51,7 +64,12 @@ def check_events(operations: Sequence[Operation], got: list[bytes], where: str, 
 
 
 def check_expired(operations: Sequence[Operation], got: list[bytes], where: str) -> Iterator[Violation]:
-    """A SET whose time to live is over, and perhaps a PERSIST."""
+    """Yields a violation unless a subscriber has got exactly one `expired` event for a key that expired, and none for a key
+    that lives.
+
+    `operations` are a SET whose time to live is over, and perhaps a PERSIST. If an outcome is unknown, both counts are
+    allowed.
+    """
     write, *persists = operations
     allowed = {int(write.outcome == "ok" and not any(each.reply for each in persists))}
     if any(each.outcome == "unknown" for each in operations):
@@ -61,5 +79,5 @@ def check_expired(operations: Sequence[Operation], got: list[bytes], where: str)
 
 
 def _count(operation: Operation) -> int:
-    """Its reply, or the first one in its transaction."""
+    """Returns the operation's reply as an integer. For a MULTI, it returns the first result of EXEC."""
     return int(operation.reply[-1][0] if operation.call[0] == b"MULTI;" else operation.reply)

@@ -53,7 +53,7 @@ class KeyHistory:
         return Violation(check, self.key, text, operations)
 
     def versions_of(self, operation: Operation) -> list[Version]:
-        """The versions that an operation wrote: several if its coordinator wrote it again (V5)."""
+        """Returns the versions that an operation wrote. There are several if its coordinator wrote the value again (V5)."""
         if operation.kind in READS:
             return []
         if operation.kind == "delete":
@@ -61,19 +61,21 @@ class KeyHistory:
         return self.versions.of_value(operation.value)
 
     def misses(self, covered: Vector, write: Operation) -> bool:
-        """Whether the write has versions, and none of them is covered."""
+        """Returns whether the write created versions, and the version vector `covered` includes none of them."""
         versions = self.versions_of(write)
         return bool(versions) and not any(covers(covered, version.dot) for version in versions)
 
     def context_of(self, reading: Operation) -> Vector:
-        """The dots that the context in a reply covers."""
+        """Returns the version vector of the causal context in a read's reply. It is empty if the reply has no context."""
         return self.parse_context(reading.new_context) if reading.new_context else {}
 
     def parse_context(self, context: bytes) -> Vector:
         return dict(Context.parse(context, context_key(bucket_of(self.key), self.key)).vector)
 
     def covered_by(self, reading: Operation) -> Vector:
-        """The same, and the dots that were collected by then (V8)."""
+        """Returns the version vector of a read's context, extended by the dots that tombstone collection had dropped by its
+        end (V8).
+        """
         return self.versions.with_collected(self.context_of(reading), reading.ended_ms)
 
 
@@ -88,7 +90,10 @@ def histories_by_key(history: History, witness: Witness) -> dict[bytes, KeyHisto
 
 
 def check(history: History, witness: Witness, endings: list[Ending]) -> list[Violation]:
-    """All violations, those of the endings first."""
+    """Runs the checks of reads and writes on all keys of a history, and returns the violations.
+
+    The violations that the witness noticed come first, and then those in the final state of the keys (`endings`).
+    """
     keys = histories_by_key(history, witness)
     violations = list(witness.violations)
     for ending in endings:
@@ -104,7 +109,7 @@ def check(history: History, witness: Witness, endings: list[Ending]) -> list[Vio
 
 
 def stale_reads(history: History, witness: Witness) -> list[Operation]:
-    """Reads, at any level, that miss a write which was acknowledged before they began."""
+    """Returns the successful RW.GETs, at any level, that miss a write which was acknowledged before they began."""
     return [
         reading
         for key in histories_by_key(history, witness).values()
@@ -119,7 +124,11 @@ def _is_stale(key: KeyHistory, reading: Operation) -> bool:
 
 
 def _check_ending(key: KeyHistory, ending: Ending) -> Iterator[Violation]:
-    """lost, ghost, twice, siblings, converged"""
+    """Checks the final read of a key and the records of its owners against all writes of the key.
+
+    No acknowledged write may be lost, and no write applied twice or although it was refused. The owners must agree, and have
+    exactly the concurrent versions.
+    """
     reading = ending.reading
     if reading.outcome != "ok":
         yield key.violation("lost", f"{reading} fails at `all`, although all faults are over", reading)
@@ -130,9 +139,8 @@ def _check_ending(key: KeyHistory, ending: Ending) -> Iterator[Violation]:
         written = key.versions_of(operation)
         applied = any(covers(covered, version.dot) for version in written)
         acknowledged = operation.writes and operation.outcome == "ok"
-        if (
-            acknowledged and operation.kind == "delete" and not written
-        ):  # its reply does not tell which tombstone is its own
+        if acknowledged and operation.kind == "delete" and not written:
+            # The reply does not tell which tombstone this DEL wrote.
             since_ms = operation.began_ms - key.history.clock_difference_ms
             later = [each for each in key.versions.by_dot.values() if each.time_ms >= since_ms]
             applied = any(each.tombstone and covers(covered, each.dot) for each in later)
@@ -178,7 +186,10 @@ def _check_siblings(key: KeyHistory, ending: Ending, visible: list[Version]) -> 
 
 
 def _check_context(key: KeyHistory, put: Operation, version: Version) -> Iterator[Violation]:
-    """A version replaces what its client has seen. The witness knows only the context that has reached the record."""
+    """Checks that the version of an RW.PUT replaces exactly what the context of its client had seen.
+
+    The witness alone cannot tell, since it knows only the context that reached the record.
+    """
     sent = key.parse_context(put.context)
     if version.seen != sent:
         text = f"{put} had seen {show_vector(sent)}, and replaces {show_vector(version.seen)}"
@@ -186,7 +197,7 @@ def _check_context(key: KeyHistory, put: Operation, version: Version) -> Iterato
 
 
 def _check_coordinators(key: KeyHistory, operation: Operation, written: list[Version]) -> Iterator[Violation]:
-    """twice"""
+    """Checks that an operation was applied only once: of any two versions that it wrote, one must replace the other."""
     for first, second in combinations((each for each in written if not each.is_draft), 2):
         if not first.saw(second.dot) and not second.saw(first.dot):
             text = f"{operation} was written as {show_dot(first.dot)} and as {show_dot(second.dot)}"
@@ -194,7 +205,11 @@ def _check_coordinators(key: KeyHistory, operation: Operation, written: list[Ver
 
 
 def _check_order(key: KeyHistory) -> Iterator[Violation]:
-    """copies, shadowed, blind, stale, value, backwards"""
+    """Checks that each acknowledged write had enough copies, and that later operations on the key saw it where their quorums
+    overlap.
+
+    These are the checks `copies`, `shadowed`, `blind`, `stale`, `value` and `backwards`.
+    """
     acknowledged = [operation for operation in key.operations if operation.outcome == "ok"]
     writes = [(each, versions) for each in acknowledged if each.writes and (versions := key.versions_of(each))]
     strong: list[tuple[Operation, Vector]] = []
@@ -238,6 +253,7 @@ def _check_order(key: KeyHistory) -> Iterator[Violation]:
 def _check_shadowed(
     key: KeyHistory, operation: Operation, earlier: list[tuple[Operation, list[Version]]]
 ) -> Iterator[Violation]:
+    """Checks that a SET is newer than each earlier acknowledged write whose write quorum overlaps with its own (V5)."""
     written = key.versions_of(operation)
     # A version that replaced the write before it was acknowledged counts in its place.
     written += [
@@ -257,7 +273,9 @@ def _check_shadowed(
 def _check_value(
     key: KeyHistory, reading: Operation, earlier: list[tuple[Operation, list[Version]]]
 ) -> Iterator[Violation]:
-    """The value must be that of the newest write that the read had to meet, or have a greater stamp (V6)."""
+    """Checks that a read shows the newest earlier write whose quorum overlaps with its own, or a version with a later stamp
+    (V6).
+    """
     stamps = [
         # A version with a greater stamp that was written after the acknowledgement (V5) need not be known yet.
         (max((version.stamp for version in versions if version.time_ms <= write.ended_ms), default=0), write)
@@ -280,7 +298,7 @@ def _check_value(
 
 
 def _check_flushes(key: KeyHistory) -> Iterator[Violation]:
-    """flushed"""
+    """Checks that no read of a majority shows a value which an acknowledged FLUSHDB or FLUSHALL must have removed."""
     writes = {write.value: write for write in key.operations if write.value and write.outcome == "ok"}
     for reading in key.operations if key.flushes.all else ():
         if reading.outcome == "ok" and reading.r > N // 2:
@@ -290,7 +308,7 @@ def _check_flushes(key: KeyHistory) -> Iterator[Violation]:
 
 
 def _check_pipelines(key: KeyHistory) -> Iterator[Violation]:
-    """order"""
+    """Checks that an RW.GET sees the writes that came before it in its pipeline, and none that came after it."""
     history = key.history
     for reading in key.operations:
         in_order = reading.began_ms >= history.pipelines_from_ms and history.in_order(
@@ -312,7 +330,7 @@ def _check_pipelines(key: KeyHistory) -> Iterator[Violation]:
 
 
 def _check_scans(key: KeyHistory) -> Iterator[Violation]:
-    """missed"""
+    """Checks that each complete scan shows the key, if the key existed throughout and the quorums of write and scan overlap."""
     tombstones = [version for version in key.versions.by_dot.values() if version.tombstone]
     for scan in key.history.scans if bucket_of(key.key) == 0 else ():  # scans are of the default bucket
         if key.key in scan.keys or scan.ended_ms == inf:

@@ -15,7 +15,12 @@ LAG_MS = 2_000  # the stamp of an update lags up to a request timeout, and clock
 
 
 def check_text(operations: Sequence[Operation], last: Operation) -> Iterator[Violation]:
-    """`last`: a read after all faults and a repair."""
+    """Yields a violation for each read that shows what no APPENDs could have made, and for each acknowledged APPEND that is
+    lost.
+
+    `last` is a read after all faults and a repair. Below level `strong`, an APPEND may be missing from it if another APPEND
+    may be later.
+    """
     appends = {each.call[1]: each for each in operations if each.call[0] == b"APPEND" and each.outcome != "refused"}
     for read in (*operations, last):
         if read.call[0] == b"GET" and read.reply and not _is_made_of(read.reply, appends):

@@ -15,7 +15,11 @@ READS = frozenset({b"GET", b"MGET", b"SMEMBERS", b"LRANGE"})
 
 
 def check_serial_order(operations: Sequence[Operation], has_faults: bool = False) -> Iterator[Violation]:
-    """The few steps on keys that were absent before them. The last one is a read without faults."""
+    """Yields a violation if no serial order of the racing operations on a single Redis would give their replies.
+
+    The keys must have been absent before. The last operation is a read that must succeed. Without `has_faults`, all
+    operations must succeed.
+    """
     key = operations[0].key
     ids = [each.reply for each in operations if each.call[0] == b"XADD" and each.outcome == "ok"]
     ids.sort(key=lambda each: [*map(int, each.split(b"-"))])
@@ -26,7 +30,10 @@ def check_serial_order(operations: Sequence[Operation], has_faults: bool = False
 
 
 def _call_of(operation: Operation, ids: list[bytes]) -> Call | None:
-    """None if it has no effect, and shows nothing."""
+    """Converts an operation to a call for the linearizability search. Returns None if it had no effect and showed nothing.
+
+    `ids` are the ids of all entries that were added to the stream, in ascending order.
+    """
     lines = [line.split() for line in operation.command.encode().split(b";")]
     replies = operation.reply if len(lines) > 1 else [operation.reply]
     if operation.outcome == "refused" or (operation.outcome == "ok" and lines[0][0] == b"WATCH" and not replies[-1]):
@@ -53,7 +60,9 @@ def _has_error(replies: Sequence[object]) -> bool:
 
 
 def _frozen(reply: Any, ids: list[bytes]) -> Reply:
-    """The ids of a stream have to grow, so each is replaced by its rank."""
+    """Returns a hashable form of a reply, in which each stream id is replaced by its rank in `ids`, as the model numbers
+    entries.
+    """
     if isinstance(reply, list):
         return tuple(_frozen(each, ids) for each in reply)
     if isinstance(reply, Exception):
@@ -73,7 +82,7 @@ class Keys(Model[State]):
 
 
 def _run(keys: dict[bytes, Any], line: Sequence[bytes]) -> Any:
-    """Changes the keys, and returns the reply."""
+    """Runs one command on the model's keys, which it changes in place, and returns the reply that Redis would give."""
 
     def run(*line: bytes) -> Any:
         return _run(keys, line)
@@ -119,7 +128,7 @@ def _run(keys: dict[bytes, Any], line: Sequence[bytes]) -> Any:
 
 
 def _run_on_key(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
-    """The next state, and the reply."""
+    """Returns the next state of one key and Redis's reply, for a command that is given without its key. None is an absent key."""
     match call:
         case (b"GET",):
             return state, state

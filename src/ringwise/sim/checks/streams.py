@@ -14,7 +14,7 @@ Entry = tuple[bytes, bytes]  # its id, and its value, which no other one has
 
 
 def entries_in(operation: Operation) -> list[Entry]:
-    """That a read of the group has got."""
+    """Returns the (id, value) pairs that an XREADGROUP has got. For any other operation, the list is empty."""
     is_read = operation.call[0] == b"XREADGROUP" and operation.reply
     return [(id_, fields[1]) for id_, fields in operation.reply[0][1]] if is_read else []
 

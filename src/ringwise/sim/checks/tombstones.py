@@ -16,7 +16,7 @@ STEP_MS = 100.0
 
 
 def suspend_collection(cluster: Cluster) -> None:
-    """Let no round begin, and wait for those that run."""
+    """Stops all nodes from beginning rounds of tombstone collection, and waits until the running rounds have ended."""
     for node in cluster.nodes:
         node.tombstones.suspended = True
     cluster.scheduler.run_until(lambda: not any(node.tombstones.running for node in cluster.nodes), step_ms=STEP_MS)
@@ -32,7 +32,7 @@ def check_collection(cluster: Cluster, keys: Sequence[bytes]) -> Iterator[Violat
         node.tombstones.suspended = False
 
     def remaining() -> Iterator[tuple[bytes, str]]:
-        """Keys with a dead record, and the owner that has it."""
+        """Yields the key and the owner's name for each deleted or expired record that an owner still has."""
         for key in keys:
             for name, record in cluster.replicas(key).items():
                 if is_dead(record, nodes[0].wall_ms):
