@@ -41,6 +41,14 @@ def test_spaces_stay_in_a_password_and_get_a_warning(saved, monkeypatch):
     assert password_lines(saved(b"secret \n")) == ["secret "] and warnings == ["password_has_spaces"]
 
 
+def test_a_line_like_a_comment_stays_a_password_and_a_warning_names_its_number(saved, monkeypatch):
+    warnings = []
+    monkeypatch.setattr(log, "warning", lambda event, **fields: warnings.append((event, fields)))
+    assert password_lines(saved(b"se#cret\n\n# production password\n")) == ["se#cret", "# production password"]
+    ((event, fields),) = warnings
+    assert (event, fields["line"]) == ("password_like_comment", 3) and "production" not in str(fields)
+
+
 def test_another_encoding_is_named(saved):
     with pytest.raises(StartError, match=r"no text in UTF-8 \(line 2\)"):
         password_lines(saved("a\ngrün".encode("cp1252")))

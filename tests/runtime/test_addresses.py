@@ -1,14 +1,17 @@
 """What a node tells its peers and its clients."""
 
 import asyncio
+import socket
 import threading
 from pathlib import Path
 
 import pytest
+from harness.ports import free_ports
 
 from ringwise.runtime import addresses, resolver
 from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
 from ringwise.runtime.settings import Settings, StartError
+from ringwise.runtime.sockets import check_ports, open_listeners
 
 
 def settings(**options):
@@ -46,6 +49,27 @@ def test_a_wildcard_is_never_told_to_others(monkeypatch, seeds, routes, host):
 def test_a_host_that_is_named_needs_no_route():
     assert own_host(settings(host="db1")) == "db1"
     assert own_host(settings(host="::", advertise=("db2", 1))) == "db2"
+
+
+def test_a_node_listens_on_each_host_of_a_list_and_tells_the_first(monkeypatch):
+    port = free_ports()
+    listeners = open_listeners("127.0.0.1, ::1", port, shared=False)
+    try:
+        assert [each.getsockname()[0] for each in listeners] == ["127.0.0.1", "::1"]
+        listeners[0].close()
+        with pytest.raises(StartError, match=rf"127.0.0.1:{port} and \[::1\]:{port}: Address already in use"):
+            check_ports("127.0.0.1,::1", [("port", port, socket.SOCK_STREAM)])
+    finally:
+        for listener in listeners:
+            listener.close()
+    assert own_host(settings(host="::1,127.0.0.1")) == "::1"
+    set_routes(monkeypatch, {"machine": "192.168.0.5"})
+    assert own_host(settings(host="0.0.0.0,::")) == "192.168.0.5"
+
+
+def test_a_wildcard_anywhere_in_the_list_needs_a_password():
+    with pytest.raises(StartError, match="can be reached from other machines"):
+        check_addresses(settings(host="127.0.0.1,::"))
 
 
 def test_the_other_ports_follow_a_mapped_one():

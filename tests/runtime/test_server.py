@@ -21,6 +21,7 @@ from ringwise.runtime import server as server_module
 from ringwise.runtime.server import READ_BYTES_MIN, ClientServer
 from ringwise.runtime.turn import Turn
 from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.idleness import Idleness
 
 
 class FakeNode(IdleNode):
@@ -74,6 +75,9 @@ class Echo:
 
     def busy(self) -> bool:
         return self.pending
+
+    def is_idle(self) -> bool:
+        return not self.pending
 
 
 @pytest.fixture(autouse=True)
@@ -245,7 +249,7 @@ def test_silent_clients_are_probed() -> None:
             assert accepted is not None
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             if hasattr(socket, "TCP_KEEPIDLE"):
-                assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == server_module.KEEPALIVE_S
+                assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 300
 
     serving(scenario)
 
@@ -355,3 +359,41 @@ def test_a_turn_takes_up_only_so_many_commands_that_have_waited():
         writer.close()
 
     serving(scenario)
+
+
+def test_the_keepalive_can_be_changed_and_turned_off() -> None:
+    async def scenario(it: Served) -> None:
+        for idle_s in (1, 0):
+            it.server.clients.idleness.set_keepalive(idle_s)
+            with socket.create_connection(("127.0.0.1", it.port)):
+                await until(lambda: len(it.server.connections) == 1)
+                (connection,) = it.server.connections
+                assert bool(connection._socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)) == bool(idle_s)
+                if idle_s and hasattr(socket, "TCP_KEEPIDLE"):
+                    assert connection._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == idle_s
+            await until(lambda: not it.server.connections)
+
+    serving(scenario)
+
+
+def test_only_a_client_that_neither_sends_nor_waits_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_module, "TICK_S", 3_600)  # The test makes the ticks.
+
+    async def scenario(it: Served) -> None:
+        address = ("127.0.0.1", it.port)
+        with contextlib.ExitStack() as stack:
+            sockets = [stack.enter_context(socket.create_connection(address)) for _ in range(3)]
+            await until(lambda: len(it.sessions) == 3)
+            idle, waiting, sending = it.sessions
+            waiting.pending = True
+            for tick in range(1, 4):
+                assert not idle.gone
+                sockets[2].send(b"-")
+                await until(lambda tick=tick: sending.received_bytes == tick)
+                it.server._tick(it.server.loop.time() - 1)
+            assert (idle.gone, waiting.gone, sending.gone) == (True, False, False)
+            waiting.pending = False
+            it.server._tick(it.server.loop.time() - 1)
+            assert not waiting.gone, "its idle time begins with the reply"
+
+    serving(scenario, Clients(idleness=Idleness(timeout_s=2)))

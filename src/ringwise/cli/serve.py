@@ -35,6 +35,7 @@ from ringwise.runtime.settings import (
     default_memtable_mb,
 )
 from ringwise.runtime.text_files import NoText, text_of
+from ringwise.server.connection.idleness import IDLE_TIMEOUT_S_MAX, KEEPALIVE_S, KEEPALIVE_S_MAX
 
 
 @contextmanager
@@ -166,7 +167,8 @@ PORT = click.IntRange(1, 65535)
     "--host",
     default="127.0.0.1",
     show_default=True,
-    help="Address or name to listen on. 0.0.0.0 means all IPv4 addresses, and :: all IPv6 addresses.",
+    help="Address or name to listen on. 0.0.0.0 means all IPv4 addresses, and :: all IPv6 addresses. Several stand "
+    "with commas, as in 0.0.0.0,:: for both families. Other nodes use the first.",
 )
 @click.option("--port", cls=PortOption, type=PORT, default=CLIENT_PORT, show_default=True, help="Redis protocol.")
 @click.option("--http-port", type=PORT, default=HTTP_PORT, show_default=True, help="HTTP.")
@@ -359,6 +361,18 @@ PORT = click.IntRange(1, 65535)
     default=5_000,
     show_default=True,
     help="Processor time for a script. Commands on the keys of its group wait meanwhile.",
+)
+@click.option(
+    "--tcp-keepalive-s",
+    type=click.IntRange(0, KEEPALIVE_S_MAX),
+    help="Probe a silent Redis client after so many seconds, which also keeps its connection open at a load balancer; 0: never.  "
+    f"[default: {KEEPALIVE_S}]",
+)
+@click.option(
+    "--idle-timeout-s",
+    type=click.IntRange(0, IDLE_TIMEOUT_S_MAX),
+    help="Close a Redis client that has been idle for so many seconds, unless it waits for a reply or for messages; 0: never.  "
+    "[default: 0]",
 )
 @click.option(
     "--redirects/--no-redirects",

@@ -14,7 +14,7 @@ from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.gossip.packets import HOST_BYTES_MAX
 from ringwise.runtime import log, systemd
 from ringwise.runtime.resolver import Resolver, family_of
-from ringwise.runtime.settings import Settings, StartError
+from ringwise.runtime.settings import Settings, StartError, hosts_in
 from ringwise.runtime.sockets import check_ports, listening_addresses, socket_address
 from ringwise.storage.identity import TOPOLOGY_FILE
 
@@ -93,9 +93,10 @@ async def own_host(settings: Settings, resolver: Resolver) -> str | None:
     """
     if settings.advertise is not None:
         return settings.advertise[0]
-    if not is_wildcard(settings.host):
-        return settings.host
-    family = family_of(settings.host)
+    host = hosts_in(settings.host)[0]
+    if not is_wildcard(host):
+        return host
+    family = family_of(host)
     of_seeds = await asyncio.gather(*(_sources(seed, family, resolver) for seed in settings.seeds))
     sources = list(chain.from_iterable(of_seeds))
     if settings.seeds and not sources:

@@ -40,6 +40,7 @@ from ringwise.runtime.peer_link import (
     PeerLink,
 )
 from ringwise.runtime.resolver import Resolver
+from ringwise.runtime.settings import hosts_in
 from ringwise.runtime.sockets import address_text, listening_addresses, unix_socket_name
 from ringwise.runtime.turn import Turn
 
@@ -125,7 +126,7 @@ class Peers:
         self._servers.append(
             await self.loop.create_server(self.make_link, listening_addresses(host), port, backlog=128)
         )
-        name = unix_socket_name(*address)
+        name = unix_socket_name(hosts_in(host)[0], port)
         member = self.node.member
         if name is None and shares_machine:
             name = unix_socket_name(member.host, member.peer_port, member.host)

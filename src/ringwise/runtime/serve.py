@@ -71,7 +71,7 @@ from ringwise.runtime.priority import lower_compaction_priority
 from ringwise.runtime.queued_output import queue_of_stderr, queued
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.set_aside_watch import watch_set_aside
-from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
+from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb, hosts_in
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
@@ -79,6 +79,7 @@ from ringwise.server.commands.connection.clients import answer_member
 from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.idleness import Idleness
 from ringwise.server.connection.sentinel_session import SentinelSession
 from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
@@ -149,7 +150,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     finish_setting_aside(disk)
     # An outdated directory may be a clone. Under its old name, it gets in only in the place of that member (T10).
     old_name = "" if disk.names() else outdated_name(settings.data_dir)
-    identity = open_identity(disk, settings.name or old_name, secrets.token_bytes)
+    identity = open_identity(disk, settings.name or old_name, random_id)
     settings = replace(settings, name=identity.name or settings.name)
     name = settings.name or identity.node.hex()
     log.set_up(name)
@@ -315,6 +316,7 @@ class Process:
             warn_of_password=log.LimitedWarning("wrong_password").log,
             audit=log.audit,
             slow_log=SlowLog(elapsed_ms),
+            idleness=Idleness(settings.tcp_keepalive_s, settings.idle_timeout_s),
             multi=settings.multi,
             standalone=settings.standalone,
             hide_cluster=settings.hide_cluster,
@@ -333,7 +335,7 @@ class Process:
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)
         overview = Overview(loop, node, settings.tls_ca, gather) if gather is not None else None
-        names = (settings.host, member.host, member.public_host, *settings.allow_host)
+        names = (*hosts_in(settings.host), member.host, member.public_host, *settings.allow_host)
         sites = Sites(names, insecure=settings.insecure) if passwords is None else None
         self._http = http = HttpServer(
             loop, turn, node, registry, limits, clients, tls, self._is_congested, overview, sites
@@ -576,6 +578,17 @@ class Process:
         write = log.warning if after in (State.SUSPECT, State.DEAD) else log.info
         incarnation = self._node.liveness.incarnation(node)
         write(f"member_{after.name.lower()}", member=name, before=before.name.lower(), incarnation=incarnation)
+
+
+def random_id(size: int) -> bytes:
+    """Returns random bytes whose hexadecimal digits do not read as a number, as 123456 or 1234e5 would.
+
+    Telegraf guesses the type of each field of INFO, and InfluxDB drops the points of a node whose `node_id` is no text.
+    """
+    while True:
+        drawn = secrets.token_bytes(size)
+        if not drawn.hex().replace("e", "").isdecimal():
+            return drawn
 
 
 def _allows_pages(saved_topology: bytes | None) -> bool:

@@ -11,6 +11,7 @@ from typing import Literal
 from ringwise.runtime import log
 from ringwise.runtime.control_groups import cgroup_limits as cgroup_limits
 from ringwise.runtime.text_files import BYTE_ORDER_MARK, NoText, text_of
+from ringwise.server.connection.idleness import KEEPALIVE_S
 
 SYNC_MODES = ("periodic", "batch", "off")
 MEMBERSHIPS = ("local", "lan", "wan")  # core/gossip/presets.py
@@ -38,7 +39,7 @@ class StartError(Exception):
 class Settings:
     data_dir: Path
     name: str = ""  # empty: the name in the data directory, or else the next free name of the cluster
-    host: str = "127.0.0.1"
+    host: str = "127.0.0.1"  # It may be a list with commas (`hosts_in`).
     port: int = CLIENT_PORT
     http_port: int = HTTP_PORT
     peer_port: int = PEER_PORT
@@ -88,6 +89,8 @@ class Settings:
     expects_rack: bool = False  # The command line has `--rack` with an empty value.
     undo_minutes: int = 360  # for so long, flushed and dropped buckets are kept (S13)
     heal_after_s: int | None = None  # The node gives its cluster this delay of healing; 0 turns that off.
+    tcp_keepalive_s: int = KEEPALIVE_S  # 0: silent clients are not probed
+    idle_timeout_s: int = 0  # 0: idle clients are not closed
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:
@@ -98,16 +101,25 @@ class Settings:
         return self.own_http_port is not None
 
 
+def hosts_in(host: str) -> list[str]:
+    """Returns the addresses and names in the value of `--host`. The node listens on all, and its peers use the first."""
+    return [each.strip() for each in host.split(",")]
+
+
 def password_lines(file: Path, option: str = "--password-file") -> list[str]:
     """The passwords and hashes in a file; raises StartError."""
     try:
         data = file.read_bytes()
-        lines = [line for line in text_of(data).splitlines() if line.strip()]
+        lines = text_of(data).splitlines()
     except OSError as error:
         raise StartError(f"{option} {file}: {error.strerror}") from error
     except NoText as error:
         raise StartError(f"{option} {file} {error}") from error
-    lines = [line.strip() if line.strip().startswith(HASH_PREFIX) else line for line in lines]
+    for number, line in enumerate(lines, 1):
+        if line.lstrip().startswith("#"):  # The log must not have its text, which may be a real password.
+            message = "this line looks like a comment, but is a valid password; delete it if it is a comment"
+            log.warning("password_like_comment", file=file, line=number, message=message)
+    lines = [line.strip() if line.strip().startswith(HASH_PREFIX) else line for line in lines if line.strip()]
     if any(line != line.strip() for line in lines):
         log.warning("password_has_spaces", file=file, message="a space at either end of a line is part of the password")
     if not 0 < len(lines) <= PASSWORDS_MAX:

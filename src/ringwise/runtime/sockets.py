@@ -22,7 +22,7 @@ from xxhash import xxh3_64_hexdigest
 
 from ringwise.runtime import log
 from ringwise.runtime.resolver import family_of, look_up
-from ringwise.runtime.settings import StartError
+from ringwise.runtime.settings import StartError, hosts_in
 
 BACKLOG = 1024
 ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
@@ -32,7 +32,7 @@ ACCEPT_PAUSE_S = 0.1  # after `accept` has failed for want of files; to repeat i
 @cache
 def listening_addresses(host: str) -> list[str]:
     """Returns the addresses of `--host`, or raises as `look_up` does. Only the first call blocks, before the node serves."""
-    return look_up(host)
+    return list(dict.fromkeys(address for each in hosts_in(host) for address in look_up(each)))
 
 
 def socket_address(address: str, port: int) -> tuple[Any, ...]:
@@ -161,22 +161,24 @@ def connect_unix_socket(name: str) -> socket.socket | None:
 def check_ports(host: str, ports: Iterable[tuple[str, int, socket.SocketKind]]) -> None:
     """Raises StartError if one of the ports, each with its option and kind, is in use."""
     try:
-        address = listening_addresses(host)[0]
+        addresses = listening_addresses(host)
     except (OSError, ValueError) as error:
         raise StartError(f"cannot listen on --host {host}: {getattr(error, 'strerror', error)}") from error
     for option, port, kind in ports:
-        with socket.socket(family_of(address), kind) as sock:
-            try:
-                if kind == socket.SOCK_STREAM:
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock.bind(socket_address(address, port))
-                if kind == socket.SOCK_STREAM:
-                    sock.listen(1)
-            except OSError as error:
-                purpose = " for datagrams" if kind == socket.SOCK_DGRAM else ""
-                remedy = f"choose another --{option}"
-                if error.errno == errno.EADDRNOTAVAIL:
-                    remedy = f"if others reach this machine there, say --host 0.0.0.0 --advertise {host}"
-                raise StartError(
-                    f"cannot listen on {address_text((host, port))}{purpose}: {error.strerror}; {remedy}"
-                ) from error
+        try:
+            if kind == socket.SOCK_STREAM:
+                for listener in open_listeners(host, port, shared=False):
+                    listener.close()
+            else:  # Gossip uses only the first address.
+                with socket.socket(family_of(addresses[0]), kind) as sock:
+                    sock.bind(socket_address(addresses[0], port))
+        except OSError as error:
+            hosts = hosts_in(host)
+            places = " and ".join(address_text((each, port)) for each in hosts)
+            purpose = " for datagrams" if kind == socket.SOCK_DGRAM else ""
+            remedy = f"choose another --{option}"
+            if len(hosts) > 1:
+                remedy = f"each address of --host must be one of this machine's, and include no other; or {remedy}"
+            elif error.errno == errno.EADDRNOTAVAIL:
+                remedy = f"if others reach this machine there, say --host 0.0.0.0 --advertise {host}"
+            raise StartError(f"cannot listen on {places}{purpose}: {error.strerror}; {remedy}") from error

@@ -109,7 +109,7 @@ def test_a_key_in_memory_is_answered_while_reads_wait_for_the_disk(tmp_path):
                 return asked.info("ringwise")
 
         until(lambda: sum(info(node)["reaped"] for node in nodes) > 0, "expired keys are collected")
-        until(lambda: info(slow)["scrubbed_s_ago"] != "", "the scrub has read everything")
+        until(lambda: "scrubbed_s_ago" in info(slow), "the scrub has read everything")
         disk.shutdown()
         disk.server_close()
 

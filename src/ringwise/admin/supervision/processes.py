@@ -33,7 +33,7 @@ from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.control_groups import core_limits
 from ringwise.runtime.copied_directory import CopiedDirectory
-from ringwise.runtime.settings import StartError, machine_memory_mb
+from ringwise.runtime.settings import StartError, hosts_in, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
 from ringwise.storage.set_aside import last_set_aside
@@ -199,7 +199,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
 
     def _first_address(self, peer_port: int) -> tuple[str, int]:
         """Where the other processes reach the first one."""
-        host = self._values["host"]
+        host = hosts_in(self._values["host"])[0]
         return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), peer_port
 
     def _reload(self) -> None:

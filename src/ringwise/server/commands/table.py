@@ -150,7 +150,7 @@ CONFIG = (
     _row("get", -3, "admin loading stale", NO_KEYS, server_info.config_get, "Returns the settings that match a pattern"),
     _row("resetstat", 2, "admin loading stale", NO_KEYS, statistics.reset, "Resets the counters of INFO"),
     _row("rewrite", 2, "admin loading stale", NO_KEYS, server_info.config_rewrite,
-         "Refused: it needs a settings file; the settings of a node are options of `ringwise serve`"),
+         "Refused: it would write the settings file, which a node only reads (`ringwise serve --config`)"),
     _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set,
          "Changes notify-keyspace-events for the cluster; or on this node, until it ends, rw.multi, slowlog-*, "
          "acllog-max-len or tracking-table-max-keys"),

@@ -159,6 +159,11 @@ class Session:
         """Returns whether anything is still unanswered, and does not wait for another client."""
         return self._pipeline.is_busy
 
+    def is_idle(self) -> bool:
+        """Returns whether the client waits for nothing: neither for a reply, nor for messages."""
+        client = self.client
+        return not (self._replies.batches or self._backlog or client.subscriber.topics or client.id in self._monitors)
+
     def receive(self, data: bytes) -> None:
         """Takes bytes from the client."""
         # hot path

@@ -116,7 +116,7 @@ class TestConfig:
     def test_what_belongs_to_the_start_may_be_set_to_what_it_is(self) -> None:
         both = Two()
         assert both("CONFIG SET maxmemory 0 appendonly yes") == b"OK"
-        assert "set when the node starts" in both("CONFIG SET maxmemory 100mb")
+        assert "only this one value" in both("CONFIG SET maxmemory 100mb")
 
     @pytest.mark.parametrize(
         ("line", "error"),

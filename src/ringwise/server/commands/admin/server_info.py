@@ -29,6 +29,7 @@ from ringwise.server.commands.admin.members import moves_made
 from ringwise.server.commands.admin.replace import under_replicated
 from ringwise.server.commands.connection.connection import REDIS_VERSION
 from ringwise.server.commands.pubsub import count_in_use
+from ringwise.server.connection.idleness import IDLE_TIMEOUT_S_MAX, KEEPALIVE_S_MAX
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command
@@ -144,6 +145,23 @@ _RANGES = {
     "slowlog-max-len": (0, 1024),
     "acllog-max-len": (0, 1024),
     "tracking-table-max-keys": (1, 1_000_000),
+    "timeout": (0, IDLE_TIMEOUT_S_MAX),
+    "tcp-keepalive": (0, KEEPALIVE_S_MAX),
+}
+# These settings follow from an option of `ringwise serve`.
+_OPTIONS = {
+    "appendfsync": "--sync",
+    "cluster-enabled": "--hide-cluster",
+    "cluster-node-timeout": "--membership",
+    "port": "--port",
+    "proto-max-bulk-len": "--value-bytes-max",
+    "rw.collection-bytes-max": "--collection-bytes-max",
+    "rw.default-level": "--level",
+    "rw.key-bytes-max": "--key-bytes-max",
+    "rw.replicas": "--replicas",
+    "rw.request-timeout-ms": "--membership",
+    "rw.script-ms-max": "--script-ms-max",
+    "rw.value-bytes-max": "--value-bytes-max",
 }
 
 
@@ -197,6 +215,8 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
             if (setting := normalized(value)) is None:
                 raise CommandError(failed + "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
             value = setting
+        elif name in ("timeout", "tcp-keepalive") and value != settings[name] and not call.client.login.is_admin:
+            raise CommandError(failed + "it needs the admin password, because it applies to the connections of admins")
         elif name in _RANGES:
             least, most = _RANGES[name]
             integer_of(value_, f"{failed}argument must be between {least} and {most} inclusive", least, most)
@@ -204,7 +224,7 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
             if not (value.removeprefix("-").isdecimal() and len(value) < 20):
                 raise CommandError(failed + "argument couldn't be parsed into an integer")
         elif value != settings[name]:
-            raise CommandError(failed + "it is set when the node starts, by options of ringwise serve")
+            raise CommandError(failed + _why_fixed(name))
         changes[name] = value
     if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) != settings[KEY_EVENTS]:
         call.hold_back_others()
@@ -221,12 +241,25 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
         denials.entries = deque(islice(denials.entries, int(length)), int(length))
     if count := changes.get("tracking-table-max-keys"):
         call.node.tracking.items_max = int(count)
+    if seconds := changes.get("timeout"):
+        call.client.clients.idleness.set_timeout(int(seconds))
+    if seconds := changes.get("tcp-keepalive"):
+        call.client.clients.idleness.set_keepalive(int(seconds))
     return DONE
+
+
+def _why_fixed(name: str) -> str:
+    """Returns why CONFIG SET cannot change this setting."""
+    if name in _OPTIONS:
+        return f"it is set when the node starts, by the option {_OPTIONS[name]} of ringwise serve"
+    if name == "maxclients":
+        return "it is set when the node starts, by the limit of open files (ulimit -n)"
+    return "it has only this one value in Ringwise"
 
 
 def config_rewrite(_call: Call) -> None:
     raise CommandError(
-        "ERR CONFIG REWRITE is not served: a node has no settings file, they are options of ringwise serve"
+        "ERR CONFIG REWRITE is not served: a node never writes its settings file; edit the file of --config"
     )
 
 
@@ -271,8 +304,8 @@ def _settings(call: Call) -> dict[str, str]:
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
         "databases": str(NUMBERED_BUCKETS),
-        "timeout": "0",
-        "tcp-keepalive": "300",
+        "timeout": str(call.client.clients.idleness.timeout_s),
+        "tcp-keepalive": str(call.client.clients.idleness.keepalive_s),
         "maxclients": str(call.client.clients.connections_max),
         "cluster-enabled": "yes" if call.client.sees_cluster else "no",
         "cluster-node-timeout": str(config.request_timeout_ms),
@@ -367,22 +400,28 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
-    nodes = max(1, len(call.node.topology.members)) if call.client.profile.on_cluster_port else 1
     document = call.node.topology.document
     buckets = call.node.key_counts.buckets
+    members = call.node.topology.members
+    sharers = sorted({*members, call.node.id}) if call.client.profile.on_cluster_port else [call.node.id]
+
+    def share(count: int) -> int:
+        return (count + sharers.index(call.node.id)) // len(sharers)  # The shares of all nodes add up to the count.
+
     return {
-        f"db{rules.label}": f"keys={counted.keys // nodes},expires={counted.expires // nodes},avg_ttl={counted.ttl_ms}"
+        f"db{rules.label}": f"keys={share(counted.keys)},expires={share(counted.expires)},avg_ttl={counted.ttl_ms}"
         for rules in (document.all_buckets() if document is not None else ())
         if rules.is_numbered
         and call.client.login.rights.uses_bucket(rules.label)
         and (counted := buckets.get(rules.number))
+        and share(counted.keys)  # Redis lists no empty database, and Datadog's check divides by this number.
     }
 
 
 def _backlog(backlog: Backlog, slots: int, wall_ms: int) -> dict[str, object]:
     return {
         "compaction_bytes": backlog.compaction_bytes,
-        "scrubbed_s_ago": max(0, wall_ms - backlog.scrubbed_ms) // 1000 if backlog.scrubbed_ms else "",
+        **({"scrubbed_s_ago": max(0, wall_ms - backlog.scrubbed_ms) // 1000} if backlog.scrubbed_ms else {}),
         "scrub_percent": int(100 * backlog.scrub_share),
         "slots_without_summary": backlog.unknown.count(1, 0, slots),
     }
@@ -393,7 +432,7 @@ def _backups(call: Call) -> dict[str, object]:
     wall_ms = call.node.now.wall_ms
     last = jobs.last_backups if jobs is not None else LastBackups()
     times = {"good_backup_s_ago": last.good_ms, "complete_backup_s_ago": last.complete_ms}
-    fields: dict[str, object] = dict.fromkeys([*times, "future_backup_s_ahead"], "")
+    fields: dict[str, object] = {}
     for name, began_ms in times.items():
         if is_in_future(began_ms, wall_ms):
             fields["future_backup_s_ahead"] = (began_ms - wall_ms) // 1000
@@ -435,7 +474,10 @@ def _offers_cluster_mode(call: Call) -> bool:
 
 
 def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
-    """Returns a function for each section, so that a client pays only for those that it names."""
+    """Returns a function for each section, so that a client pays only for those that it names.
+
+    A field keeps its type, because InfluxDB drops a whole point otherwise. So a number that is not known is left out.
+    """
     node = call.node
     clients = call.client.clients
     topology = node.topology
@@ -497,6 +539,9 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "tracking_total_items": node.tracking.items,
             "tracking_total_prefixes": len(node.tracking.prefixes),
             "tracking_restarts": node.tracking.restarts,
+            "instantaneous_ops_per_sec": round(clients.throughput.commands_per_s),
+            "instantaneous_input_kbps": f"{clients.throughput.received_bytes_per_s / 1024:.2f}",
+            "instantaneous_output_kbps": f"{clients.throughput.sent_bytes_per_s / 1024:.2f}",
             **counted()["stats"],
         },
         "replication": lambda: {"role": "master", "connected_slaves": 0},
