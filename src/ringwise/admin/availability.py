@@ -24,7 +24,7 @@ BUCKETS_NAMED = 3
 
 
 class Shares(NamedTuple):
-    """Of the keys, from 0 to 1: those that clients can read, update, and write with a plain SET."""
+    """The shares of the keys, from 0 to 1, that clients can read, update (as INCR does), and write with a plain SET."""
 
     read: float
     update: float
@@ -42,7 +42,9 @@ class Verdict(NamedTuple):
 
 
 class Availability:
-    """For the clients of the node `me`, which reaches the members `up`. Of these, the `writers` take writes."""
+    """Computes what the clients of the node `me` can do. That node reaches the members `up`, of which the `writers` take
+    writes.
+    """
 
     def __init__(self, document: Document, me: NodeId, up: Set[NodeId], writers: Set[NodeId]) -> None:
         self._document = document
@@ -59,7 +61,9 @@ class Availability:
         return Shares(*(sum(count for can, count in able if can[kind]) / len(slots) for kind in range(3)))
 
     def _can(self, number: int, level: Level) -> tuple[bool, bool, bool]:
-        """Whether clients can read, update and set the keys of one set of owners."""
+        """Returns whether clients can read, update and SET, at this level, the keys of the set of owners that has this
+        `number`.
+        """
         topology = self._topology
         read, write = (
             topology.reachable(number, scope, self._up.__contains__)
@@ -74,7 +78,10 @@ class Availability:
         return reads, reads and sets and writers > 0, sets
 
     def _fallbacks(self, level: Level, replicas: Replicas, nodes: Set[NodeId]) -> int:
-        """Returns how many of these nodes can take the place of an owner. Each machine counts once."""
+        """Returns how many of `nodes` can stand in as fallbacks for the owners in `replicas`. Each machine counts once.
+
+        The result is 0 unless the level is sloppy.
+        """
         if not level.sloppy:
             return 0
         topology = self._topology
@@ -89,7 +96,9 @@ class Availability:
         return len(able - {domain(owner) for owner in replicas.serving if owner in nodes})
 
     def verdict(self, default: Level) -> Verdict:
-        """`default` is the level of the node."""
+        """Returns what clients can do now, as a headline with details for the live page. `default` is the node's default
+        consistency level.
+        """
         usual = self.shares(default)
         weakest = self.shares(ONE)
         buckets = self._buckets(default, usual)
@@ -112,7 +121,11 @@ class Availability:
         return Verdict(tone, text, " ".join(details))
 
     def _buckets(self, default: Level, usual: Shares) -> list[str]:
-        """A sentence for each bucket that lacks something, and differs from the others by its level or its owners."""
+        """Returns a sentence for each bucket that is not fully available, and whose availability differs from the `usual`
+        one.
+
+        A bucket can differ because it has its own consistency level or its own owners.
+        """
         of_cluster = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
         known = {(default, range(SLOTS)): usual}
         sentences = []
@@ -127,7 +140,7 @@ class Availability:
 
 
 def _phrase(shares: Shares) -> str:
-    """Such as "read and update 70% of the keys, and SET all keys"."""
+    """Returns what clients can do in words, such as "read and update 70% of the keys, and SET all keys"."""
     if shares == NOTHING:
         return "neither read nor write"
     verbs = {"write": shares.set} if shares.set == shares.update else {"update": shares.update, "SET": shares.set}
@@ -139,5 +152,7 @@ def _phrase(shares: Shares) -> str:
 
 
 def _keys(share: float) -> str:
-    """Rounded down, so that a few missing keys do not become 100%."""
+    """Returns a share of the keys in words, such as "70% of the keys". It rounds down, so that a few missing keys do not
+    become 100%.
+    """
     return "all keys" if share == 1 else f"{floor(100 * share) or 'under 1'}% of the keys"

@@ -12,7 +12,11 @@ from ringwise.admin.older_nodes import lacks_subcommand
 
 
 def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Adds them to the rules of these buckets. The requests are those since the start of each node that answers."""
+    """Returns the descriptions of the buckets, each extended by its numbers of keys, bytes and requests.
+
+    The requests are summed over all nodes that answer, since the start of each. If the node is too old to report usage, the
+    descriptions stay unchanged.
+    """
     try:
         usage = {each["bucket"]: each for each in node.json("RW.BUCKET", "USAGE", timeout_s=DECISION_TIMEOUT_S)}
     except NodeError as error:
@@ -24,7 +28,7 @@ def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str
         host, _, port = address.rpartition(":")
         try:
             return NodeClient(host, int(port), node.credentials).json("RW.BUCKET", "USAGE")
-        except CallError:  # its clients have gone with it
+        except CallError:  # a node that is down has no clients
             return []
 
     lines = [line.split(" ") for line in node.json("CLUSTER", "NODES").splitlines()]

@@ -19,25 +19,25 @@ from ringwise.admin.sizes import size_text
 from ringwise.core.status_conditions import SEE_STATUS
 from ringwise.wire.refusals import NOT_SERVED, REASONS, field_of
 
-NODE_ID_DIGITS = 12  # CLUSTER NODES fills them up to Redis's forty with zeros
-ASKED_AT_ONCE = 8  # members; a silent one costs its thread two seconds
+NODE_ID_DIGITS = 12  # CLUSTER NODES pads an id with zeros to Redis's forty digits
+ASKED_AT_ONCE = 8  # members that are asked in parallel; a silent one costs its thread two seconds
 
 EMPTY, FOREIGN, OTHER_MEMBER = "a node with an empty directory", "a node of another cluster", "another member"
 
 
 @dataclass
 class MemberStatus:
-    """A member: what it reports where it answers, else what the node asked knows of it."""
+    """The state of one member: what the member reports if it answers, and otherwise what the node that was asked knows of it."""
 
     id: str
     address: str  # its client port, which several processes of a host may share
     own_address: str  # its port for clients in cluster mode, where no other member answers
     peer_port: int
-    linked: bool  # to the node that was asked
+    linked: bool  # the node that was asked has a link to it
     gossip: str = ""  # alive, suspect, dead or left, at the node that was asked
     answers: bool = False
     refusal: str = ""  # its error reply, where it answers with one
-    cut_off: bool = False  # by `ringwise dev partition`
+    cut_off: bool = False  # `ringwise dev partition` has cut it off
     name: str = ""
     epoch: int = 0
     members_up: int = 0
@@ -47,7 +47,7 @@ class MemberStatus:
     filling: bool = False  # it started on an empty disk, and lacks some data yet
     fill_percent: int = 100
     reap_waiting: int = 0  # tombstones and expired records that are not collected yet
-    reap_waits_for: str = ""  # the members that hold this up
+    reap_waits_for: str = ""  # the members that keep those records from being collected
     reap_waiting_per_minute: int = 0  # The growth of `reap_waiting` is known while a member is down.
     reap_value_bytes: int = 0  # The waiting records still have values of this size.
     reap_value_bytes_per_minute: int = 0
@@ -55,20 +55,21 @@ class MemberStatus:
     datacenter: str = ""
     weight: float = 1.0
     slots: int = 0
-    slots_planned: int = 0  # after the change that is under way
+    slots_planned: int = 0  # its number of slots after the change that is under way
     conditions: dict[str, str] = field(default_factory=dict)  # by name: what is wrong with it / what to do
-    version: str = ""  # of Ringwise
+    version: str = ""  # the release of Ringwise that it runs
     hints_waiting: int = 0  # writes that it keeps for other owners, or for a linearizable key
-    refused_commands: dict[str, int] = field(default_factory=dict)  # that are not served, by name
-    refused_for: dict[str, dict[str, int]] = field(default_factory=dict)  # the others, by reason (wire/refusals.py)
+    refused_commands: dict[str, int] = field(default_factory=dict)  # the calls of each command that is not served
+    # All other refusals, by reason (wire/refusals.py) and command.
+    refused_for: dict[str, dict[str, int]] = field(default_factory=dict)
     silence: str = ""  # why its own address gave no answer
     in_its_place: str = ""  # what answers at its address instead: EMPTY, FOREIGN or OTHER_MEMBER
-    suspected: bool = False  # by the node that was asked
+    suspected: bool = False  # the node that was asked suspects that it has failed
     reap_behind_s: int = 0  # for so long its next dead record has been due
-    compaction_bytes: int = 0  # that its engine has to rewrite
-    scrubbed_s_ago: int | None = None  # since its scrub last finished; None if it never has
-    scrub_percent: int | None = None  # of the pass that is under way; None in a version without a scrub
-    slots_without_summary: int = 0  # which its scrub reads first
+    compaction_bytes: int = 0  # the bytes that its engine has yet to rewrite
+    scrubbed_s_ago: int | None = None  # seconds since its scrub last finished; None if it never has
+    scrub_percent: int | None = None  # the progress of its current scrub; None in a version without a scrub
+    slots_without_summary: int = 0  # its scrub reads these slots first
     machine: str = ""  # the name of its machine; empty if the node that was asked is of a version that does not tell it
     notes: dict[str, str] = field(default_factory=dict)  # by name: what an operator should know, though it is no fault
     refilling: bool = False  # It has taken the place of a lost member, and lacks data yet, even if it is down.
@@ -76,7 +77,7 @@ class MemberStatus:
 
     @property
     def is_out_of_reach(self) -> bool:
-        """It serves in the cluster, although it does not answer on this machine."""
+        """Returns whether the member serves in the cluster, although it does not answer requests from this machine."""
         return self.linked and not (self.answers or self.refusal or self.suspected)
 
     @property
@@ -93,10 +94,10 @@ class ChangeStatus:
     removed: list[str]
     weights: list[dict[str, Any]]  # node, before, after
     planning: bool  # the moves are not known yet
-    moves: int  # of slots
+    moves: int  # the copies of slots that the change moves in all
     moves_left: int
     slot_bytes: float = 0.0  # the data in one slot, by an estimate
-    copied: int = 0  # of `moves_left`: slots whose data have arrived, by an estimate
+    copied: int = 0  # how many of `moves_left` have their data in place already, by an estimate
 
     @property
     def moved(self) -> int:
@@ -126,7 +127,7 @@ class ClusterStatus:
     formed: bool
     replicas: int
     named_buckets: int
-    under_replicated_slots: int  # with fewer copies than that whole and up
+    under_replicated_slots: int  # slots with fewer than `replicas` copies that are whole and up
     members: list[MemberStatus]
     attention: list[str]
     change: ChangeStatus | None = None  # None if the members stay as they are
@@ -149,12 +150,20 @@ class ClusterStatus:
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
-    """The members that a node knows, each asked for its own state. Raises UnreachableError or NodeError of the first node."""
+    """Asks a node for the members, asks each member for its own state, and returns the state of the whole cluster.
+
+    Raises UnreachableError or NodeError if the first node cannot be asked.
+    """
     return survey(node)[0]
 
 
 def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
-    """As `cluster_status`, and by id the INFO of each member, which is empty if it does not answer."""
+    """Asks a node for the members, and each member for its INFO. Returns the state of the cluster, and each member's INFO by
+    its id.
+
+    The INFO of a member that does not answer is empty. Raises UnreachableError or NodeError if the first node cannot be
+    asked.
+    """
     info = node.info()
     settings = node.json("CONFIG", "GET", "rw.replicas")
     lines = node.json("CLUSTER", "NODES") if int(info["epoch"]) else ""
@@ -195,6 +204,9 @@ def _update_links(members: list[MemberStatus], lines: str) -> None:
 
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
+    """Adds to `cluster` what the reply to RW.MEMBERS STATUS tells: the change under way, any outage, and each member's slots
+    and location.
+    """
     cluster.change = change_status(reply)
     if cluster.change is not None:
         percents = {member.name: member.fill_percent for member in cluster.members if member.filling}
@@ -239,7 +251,9 @@ def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
 
 
 def _listed(line: str) -> MemberStatus:
-    """Of a line of CLUSTER NODES: id, host:port@peer-port, flags, …, link state, slots."""
+    """Returns a member's status as far as its line in CLUSTER NODES tells it: its id, address and peer port, and whether it
+    is linked or suspected.
+    """
     fields = line.split(" ")
     address, _, peer_port = fields[1].partition("@")
     linked = fields[7] == "connected"
@@ -248,7 +262,11 @@ def _listed(line: str) -> MemberStatus:
 
 
 def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[MemberStatus, dict[str, str]]:
-    """Of a line of CLUSTER NODES. `known`: the INFO of the node that gave it."""
+    """Asks the member in a line of CLUSTER NODES for its INFO, and returns the member's status and that INFO, which is empty
+    without an answer.
+
+    `node` is the node that listed the member, and `known` is that node's INFO.
+    """
     member = _listed(line)
     member.address = known.get(f"address_{member.id}", member.own_address)
     member.name = known.get(f"member_{member.id}", "")
@@ -287,7 +305,11 @@ def _fields_with(prefix: str, info: dict[str, str]) -> dict[str, str]:
 
 
 def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[str, str]:
-    """The member's INFO, or nothing; then `member` gets the reason. An answer counts only if it has the member's id."""
+    """Returns the INFO of a member, or an empty dict if it gives none. The reason for a failure is noted in `member`.
+
+    An answer counts only if it has the member's id. `known` is the INFO of `node`, and is used if the member is that very
+    node and its own address fails.
+    """
     # Only its own port reaches it for certain, but a firewall may let through only the one that most clients use.
     for address in dict.fromkeys((member.own_address, member.address) if member.linked else (member.own_address,)):
         host, _, port = address.rpartition(":")
@@ -311,7 +333,7 @@ def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[
 
 
 def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
-    """By reason and command."""
+    """Returns from a node's INFO how often it has refused commands, by reason and then by command."""
     refusals: dict[str, dict[str, int]] = {}
     for reason in REASONS:
         for pair in filter(None, info.get(field_of(reason), "").split(",")):
@@ -321,12 +343,16 @@ def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
 
 
 def _version(info: dict[str, str]) -> str:
-    """Two releases call themselves 0.1.0, and need different upgrades. Only the later one knows data centres."""
+    """Returns the release that a node runs, from its INFO.
+
+    Release 0.2.0 also calls itself 0.1.0, but needs another upgrade. Of the two, only 0.2.0 reports a data centre.
+    """
     version = info["ringwise_version"]
     return "0.2.0" if version == "0.1.0" and "datacenter" in info else version
 
 
 def _attention(cluster: ClusterStatus) -> list[str]:
+    """Returns the lines that `status` prints after "attention:", one for each thing that is wrong in the cluster."""
     lines = []
     if not cluster.members:
         lines.append("the node is in no cluster yet: its log says what it waits for")
@@ -379,7 +405,9 @@ def _notes(cluster: ClusterStatus) -> list[str]:
 
 
 def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]]:
-    """Returns the machines that have several members, and are not the only one of their data centre."""
+    """Returns the members by machine, for each machine that has several members and is not the only machine of its data
+    centre.
+    """
     machines: dict[str, list[MemberStatus]] = {}
     for member in members:
         machines.setdefault(member.machine, []).append(member)
@@ -388,7 +416,9 @@ def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]
 
 
 def _machine_warnings(cluster: ClusterStatus, machine: str, members: list[MemberStatus]) -> list[str]:
-    """Returns what is wrong with a machine: once if all its members are in the same state, and otherwise for each."""
+    """Returns the warnings about the members of one machine. If all are in the same state, the warnings name the machine
+    instead of each member.
+    """
     name = f"machine {machine} ({', '.join(each.name for each in members)})"
     # On an empty disk, only the first process runs until it is a member. So it speaks for the others.
     first = max(members, key=lambda each: bool(each.in_its_place))
@@ -400,7 +430,9 @@ def _machine_warnings(cluster: ClusterStatus, machine: str, members: list[Member
 
 
 def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "") -> list[str]:
-    """Returns what is wrong with a member. If it speaks for its machine, that has this `name`."""
+    """Returns the lines that say what is wrong with a member, if anything. `name` replaces the member's name if the lines are
+    about its whole machine.
+    """
     name = name or member.name or member.address
     lines = []
     if member.is_out_of_reach:
@@ -454,7 +486,11 @@ def state_of(member: MemberStatus) -> str:
 
 
 def _conditions(members: list[MemberStatus]) -> list[str]:
-    """Returns each one once, with the members that have it. An empty node at a member's address has a warning already."""
+    """Returns a line for each distinct condition (a problem that a member reports), with the names of the members that report
+    it.
+
+    It leaves out that a node was refused if that is an empty node at a member's address, which has a warning already.
+    """
     explained = [f":{member.peer_port}, " for member in members if member.in_its_place == EMPTY]
     names: dict[str, list[str]] = {}
     for member in members:

@@ -11,18 +11,22 @@ from ringwise.admin.cluster_status import ASKED_AT_ONCE
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
 from ringwise.wire.replies import json_value
 
-FROM_EACH = 100  # a key that clients use on all nodes may be the first on none
+FROM_EACH = 100  # keys that each node is asked for; a key that clients use on all nodes may be the first on none
 
 
 class HotKey(TypedDict):
     bucket: str
-    key: Any  # as `json_value` has it
+    key: Any  # text, or {"base64": …} if the key is not UTF-8
     kind: str
     per_second: float
 
 
 def most_used(addresses: Iterable[str], credentials: Credentials, count: int) -> list[HotKey]:
-    """At the nodes with these addresses, the hottest first."""
+    """Asks the nodes at these addresses for their hot keys, and returns the `count` keys with the highest summed rates, the
+    hottest first.
+
+    Nodes that do not answer are left out.
+    """
 
     def ask(address: str) -> Any:
         host, _, port = address.rpartition(":")

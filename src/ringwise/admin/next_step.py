@@ -32,7 +32,9 @@ class NextStep:
 
 
 def next_step(cluster: ClusterStatus) -> NextStep | None:
-    """Returns what to do next, or None if all is well, or if the lines that need attention have their own remedies."""
+    """Returns the one thing that the operator should do next. Returns None if all is well, or if each warning names its own
+    remedy.
+    """
     return (
         _stop_copies(cluster)
         or _restore_links(cluster)
@@ -45,7 +47,7 @@ def next_step(cluster: ClusterStatus) -> NextStep | None:
 
 
 def status_fields(cluster: ClusterStatus) -> dict[str, object]:
-    """Returns the state with its next step, as `status --json` and the live page get it."""
+    """Returns the state of the cluster and its next step as a dict, for `status --json` and the live page."""
     step = next_step(cluster)
     return {**asdict(cluster), "next_step": step and asdict(step)}
 
@@ -54,7 +56,10 @@ def status_fields(cluster: ClusterStatus) -> dict[str, object]:
 
 
 def _stop_copies(cluster: ClusterStatus) -> NextStep | None:
-    """Comes first, because a node on a copy of a directory is refused, and then looks like one behind a firewall."""
+    """Returns the advice to stop nodes that run on a copied or outdated data directory, or None if there are none.
+
+    This rule comes first, because such a node is refused by the others, and then looks like a node behind a firewall.
+    """
     if forked := _having({"cluster_forked"}, cluster.members):
         text = (
             "stop the side whose writes are to be dropped, and empty its directories; "
@@ -71,7 +76,11 @@ def _stop_copies(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _restore_links(cluster: ClusterStatus) -> NextStep | None:
-    """Comes before any loss, because a member that runs has its data, and `recover` refuses to give it up."""
+    """Returns the advice to reconnect members that run but have no link to the cluster, or None if there are none.
+
+    This rule comes before any that gives data up, because a member that runs has its data, and `recover` refuses to give it
+    up.
+    """
     if cut_off := [each for each in cluster.members if each.cut_off]:
         return _step("run", cut_off, "end the partition with 'ringwise dev heal'", "ringwise dev heal")
     if unlinked := [each for each in cluster.members if (each.answers or each.refusal) and not each.linked]:
@@ -84,6 +93,7 @@ def _restore_links(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _bring_back(cluster: ClusterStatus) -> NextStep | None:
+    """Returns what to do about the members that are down, or None if no member is down."""
     down = [each for each in cluster.members if each.is_down]
     if not down:
         return None
@@ -106,14 +116,20 @@ def _bring_back(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
-    """A cluster without data needs no command, and accepts none."""
+    """Returns the advice for members that are down before the cluster has formed: start them, if necessary on empty
+    directories.
+
+    Such a cluster has no data, so it needs no command that gives data up, and accepts none.
+    """
     if cluster.lacks_voters:
         return _start_or(down, "start all nodes on empty directories, since the cluster holds no data yet")
     return _start_or(down, "use an empty directory and --join, since the cluster holds no data yet")
 
 
 def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
-    """Returns the command if just the members of one data centre are down, and all keys have copies elsewhere."""
+    """Returns the command that removes a data centre, if exactly its members are down and all keys have copies elsewhere.
+    Otherwise it returns "".
+    """
     name = down[0].datacenter
     if not name or cluster.has_only_copy or down != [each for each in cluster.members if each.datacenter == name]:
         return ""
@@ -121,7 +137,11 @@ def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
 
 
 def _take_turns(cluster: ClusterStatus, down: Members) -> NextStep:
-    """Enough members are left to fill the others, but the owners of a slot are filled one at a time (T4)."""
+    """Returns which of the members that are down to start, replace or wait for next, if the rest of the cluster can refill
+    them.
+
+    It gives up only one member or machine in each step, because the owners of a slot are filled one at a time (T4).
+    """
     if places := [each for each in down if each.lost and each.in_its_place != EMPTY]:
         return _step("refill", places, f"start {_names(places)} on an empty directory, with --join")
     undecided = [each for each in down if not each.lost]
@@ -152,18 +172,23 @@ def _await_empty_nodes(members: Members) -> NextStep:
 
 
 def _give_up(cluster: ClusterStatus, members: Members, command: str) -> NextStep:
+    """Returns the advice to start these members or, if their directories are lost, to run `command`. The advice says which
+    data are then lost.
+    """
     return _start_or(members, f"run '{command}'{_loss_text(cluster)}", command)
 
 
 def _start_or(members: Members, last_resort: str, command: str = "") -> NextStep:
-    """Returns the advice to start these members, and what to do if their directories are lost."""
+    """Returns the advice to start these members. `last_resort` says what to do if their directories are lost for good."""
     which = "newest" if any(each.outdated for each in members) else "own"
     where = f"its {which} directory; if that is" if len(members) == 1 else f"their {which} directories; if these are"
     return _step("start", members, f"start {_names(members)} on {where} lost for good, {last_resort}", command)
 
 
 def _loss_text(cluster: ClusterStatus) -> str:
-    """Returns a sentence on what is lost with the members that are down, or nothing if a majority has all their writes."""
+    """Returns a sentence, to be appended to an advice, on what is lost with the members that are down. Returns "" if a
+    majority has all their writes.
+    """
     if cluster.slots_without_copy is None and cluster.needs_recovery:
         return ". Acknowledged writes may be lost with the members that are down"
     parts = []
@@ -178,7 +203,11 @@ def _loss_text(cluster: ClusterStatus) -> str:
 
 
 def _free_space(members: Members) -> NextStep | None:
-    """Is asked only while the other members have all data, so that no folder has the last copy of a key."""
+    """Returns the advice to delete the set-aside folders (earlier data directories) of members whose disks are full, or None
+    if there are none.
+
+    Call it only while the other members have all data, so that no such folder has the last copy of a key.
+    """
     full = [each for each in _having(NO_ROOM, members) if "set_aside" in each.notes]
     if not full:
         return None
@@ -186,7 +215,11 @@ def _free_space(members: Members) -> NextStep | None:
 
 
 def _finish_changes(cluster: ClusterStatus) -> NextStep | None:
-    """Comes before a bad disk, because no second owner of a slot should stop while one is being filled."""
+    """Returns the advice to wait for a replacement of a member, or to abort a move of slots that cannot be read. Returns None
+    if neither applies.
+
+    This rule comes before the one on bad disks, because no second owner of a slot should stop while one is being filled.
+    """
     if back := [each for each in cluster.members if each.lost]:
         text = f"stop {_names(back)} if an empty node is to take its place; otherwise it keeps that after a minute"
         return _step("wait", back, text)
@@ -200,7 +233,11 @@ def _finish_changes(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _mend_disks(cluster: ClusterStatus) -> NextStep | None:
-    """Names no command that gives data up. Once the member is stopped, `_bring_back` chooses it, and says what is lost."""
+    """Returns the advice for members that report lost or damaged data, or None if no member does.
+
+    It names no command that gives a member up. Once the member is stopped, `_bring_back` chooses that command, and says what
+    is lost.
+    """
     replace = "stop that member, and 'ringwise status' at another one says how to replace it"
     if lacking := _having({"records_lost"}, cluster.members):
         text = (

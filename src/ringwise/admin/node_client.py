@@ -1,4 +1,6 @@
-"""Asks one node, on a connection of the blocking client: a command line means the node that it names, and no other."""
+"""Sends commands to one particular node. Unlike the Python client, it never tries another node: a command line means the node
+that it names.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ _TLS_ALERT = b"\x15\x03"  # how a node with TLS answers a client without
 
 
 class CallError(StartError):
-    """A command that was not done. `reason` is the cause alone; the message says what to do, too."""
+    """A command to a node has failed. `reason` is only the cause, while the message also says what to do."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -33,7 +35,9 @@ class CallError(StartError):
 
 
 class UnreachableError(CallError):
-    """There is no answer, or none in this protocol. `sent`: the command may have reached the node, and been applied."""
+    """The node gave no answer, or none in the Redis protocol. If `sent` is true, the command may have reached the node and
+    been applied.
+    """
 
     def __init__(self, reason: str, *, sent: bool = False) -> None:
         super().__init__(reason, f"{reason}; is a node running there? (--host, --port)")
@@ -59,7 +63,7 @@ class Credentials(NamedTuple):
     tls: ssl.SSLContext | None = None
     # For a caller on the inner side of a port mapping: pairs of an address that clients are told, and the one to dial.
     inner: tuple[tuple[tuple[str, int], tuple[str, int]], ...] = ()
-    user: str = ""  # of the password; "": the default one
+    user: str = ""  # the user whose password it is; "" means the default user
 
 
 @dataclass(frozen=True)
@@ -69,9 +73,10 @@ class NodeClient:
     credentials: Credentials
 
     def call(self, *arguments: str | bytes, bucket: str = "", timeout_s: float = TIMEOUT_S) -> Reply:
-        """The reply to one command, maps as dicts (RESP3). Raises UnreachableError or NodeError.
+        """Sends one command to the node on a new connection, and returns the reply. Maps become dicts, since it speaks RESP3.
 
-        `timeout_s` is the longest silence, not the time for all: a large value on a slow line takes long.
+        Raises UnreachableError if there is no answer, and NodeError for an error reply. `timeout_s` limits each silence and
+        not the whole call, because a large value on a slow line takes long.
         """
         address = f"{self.host}:{self.port}"
         password, tls, inner, user = self.credentials
@@ -97,11 +102,13 @@ class NodeClient:
         return reply  # type: ignore[no-any-return]
 
     def json(self, *arguments: str | bytes, bucket: str = "", timeout_s: float = TIMEOUT_S) -> Any:
-        """As `call`, with the reply as JSON has it."""
+        """Sends one command to the node, and returns the reply with its bytes decoded to text, as for JSON. Raises CallError
+        if that fails.
+        """
         return json_value(self.call(*arguments, bucket=bucket, timeout_s=timeout_s))
 
     def info(self, *sections: str) -> dict[str, str]:
-        """The fields of INFO; raises as `call`."""
+        """Returns the fields of these sections of the node's INFO, or of the default sections. Raises CallError if that fails."""
         text = self.call("INFO", *(sections or ["default"]))  # a bare INFO may get a cached reply
         assert isinstance(text, bytes)
         return dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
@@ -112,7 +119,10 @@ class _Connection(Connection):
     _has_heard = False  # Later data may begin within a value, and so with any bytes.
 
     def ask(self, *requests: tuple[str | bytes, ...]) -> list[Any]:
-        """The replies; raises NodeError for the first error among them, also where the node closed the connection behind it."""
+        """Sends the requests, and returns their replies.
+
+        Raises NodeError for the first error reply, even if the node closed the connection after that reply.
+        """
         try:
             return self.exchange(b"".join(map(_packed, requests)), len(requests), time.monotonic() + self.timeout_s)
         finally:

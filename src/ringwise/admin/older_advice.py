@@ -24,7 +24,9 @@ _ADVISING = {
 
 
 def without_advice(name: str, text: str) -> str:
-    """Returns the text of a condition without its fixed advice on members."""
+    """Returns the text of a condition without the advice that release 0.8.0 appends to it, if next_step.py now gives that
+    advice.
+    """
     if name not in _ADVISING:
         return text
     message = text.rsplit(" / ", 1)[0]
@@ -32,9 +34,11 @@ def without_advice(name: str, text: str) -> str:
 
 
 def outage_in_conditions(reply: Mapping[str, Any], members: Sequence[tuple[bool, Mapping[str, str]]]) -> dict[str, int]:
-    """Returns the fields on an outage that the reply to RW.MEMBERS STATUS lacks, as far as the conditions tell them.
+    """Returns the fields on an outage that release 0.8.0 lacks in its reply to RW.MEMBERS STATUS, derived from the members'
+    conditions.
 
-    `members` has for each one whether it is being filled in the place of a lost one, and its conditions.
+    `members` has a pair for each member: whether it is being filled in the place of a lost member, and its conditions by
+    name.
     """
     texts = {name: text for _, conditions in members for name, text in conditions.items()}
     is_fill_stuck = any(is_refilling and "fill_waits" in conditions for is_refilling, conditions in members)

@@ -7,15 +7,18 @@ import re
 
 
 def lacks_command(reply: str) -> bool:
-    """Returns whether the node, or another member of its cluster, does not know the command."""
+    """Returns whether an error reply says that the node, or another member of its cluster, does not know the command."""
     return re.search(r"unknown command|RW\.\w+ needs all members", reply) is not None
 
 
 def lacks_arguments(reply: str) -> bool:
-    """Returns whether the node knows the command, but not with these arguments."""
+    """Returns whether an error reply says that the node knows the command, but not with these arguments."""
     return reply.startswith(("ERR syntax error", "ERR wrong number of arguments"))
 
 
 def lacks_subcommand(reply: str) -> bool:
-    """Returns whether it does not know a subcommand that is open to all. It may take that for one of the admin."""
+    """Returns whether an error reply means that the node does not know a subcommand that every user may call.
+
+    An older node may take the unknown subcommand for an administrative one, and reply with NOPERM.
+    """
     return lacks_arguments(reply) or reply.startswith("NOPERM this needs the admin")

@@ -37,13 +37,16 @@ COUNTERS = (
     "used_memory",
     "disk_bytes",
 )
-STOP_WRITES = {"log_failed", "memtable_full", "restoring"}  # conditions of a member
+STOP_WRITES = {"log_failed", "memtable_full", "restoring"}  # a member with one of these conditions takes no writes
 
 
 def overview(
     document: Document, me: Member, password: str | None, tls_ca: Path | None, config: NodeConfig, user: str = ""
 ) -> bytes:
-    """As JSON. Raises CallError if the node `me` does not answer, and OSError if `tls_ca` cannot be read."""
+    """Asks all members for their state, and returns everything that the live page draws, as JSON.
+
+    Raises CallError if the node `me` does not answer, and OSError if `tls_ca` cannot be read.
+    """
     tls = None
     if tls_ca is not None:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -59,7 +62,9 @@ def overview(
 
 
 def verdict(document: Document, me: Member, cluster: ClusterStatus, config: NodeConfig) -> Verdict:
-    """What the clients of `me` can do. A member counts if `me` has a link to it and does not suspect it."""
+    """Returns in words what the clients of the node `me` can do now. A member counts as up if `me` has a link to it and does
+    not suspect it.
+    """
     if not document.formed and len(document.members) < config.members_expected:
         joined = f"{len(document.members)} of {config.members_expected} expected members have joined."
         return Verdict("bad", "Clients cannot write yet.", joined)
@@ -77,7 +82,11 @@ def verdict(document: Document, me: Member, cluster: ClusterStatus, config: Node
 
 
 def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Mapping[str, str]]) -> dict[str, object]:
-    """`infos`: the INFO of each member, by its id."""
+    """Returns the cluster's fields for the live page: the status, each member's counters, a sample of the ring, and the moves
+    of slots.
+
+    `infos` has the INFO of each member, by its id.
+    """
     names = {member.id: member.name for member in document.members}
     http = {member.name: (member.public_host, member.http_port) for member in document.members}
     members = [
@@ -105,7 +114,11 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
 
 
 def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:
-    """The error replies so far, without those that libraries expect: two hints, and a question on each new connection."""
+    """Returns how many error replies a member has sent, apart from those that client libraries expect.
+
+    These are MOVED, NOSCRIPT, and the refusal of CLIENT MAINT_NOTIFICATIONS, which some libraries send on each new
+    connection.
+    """
     hints = sum(int(info.get(f"errorstat_{code}", "0").removeprefix("count=")) for code in ("MOVED", "NOSCRIPT"))
     return (
         int(info.get("total_error_replies", 0)) - hints - member.refused_commands.get("client|maint_notifications", 0)
@@ -113,12 +126,16 @@ def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:
 
 
 def _buckets(text: str) -> list[tuple[str, int]]:
-    """For each upper bound in seconds, the number of commands up to it."""
+    """Parses a latency histogram of INFO. Returns each upper bound in seconds, with the number of commands that took at most
+    so long.
+    """
     return [(bound, int(count)) for bound, _, count in (each.partition("=") for each in text.split(",") if each)]
 
 
 def _flows(document: Document) -> list[tuple[tuple[bytes, bytes], int]]:
-    """The pairs of members between which most slots have still to move, with their number."""
+    """Returns the pairs (giver, receiver) of members between which the most slots have yet to move, each with its number of
+    slots.
+    """
     flows: Counter[tuple[bytes, bytes]] = Counter()
     for number, count in document.route_sizes.items() if document.table.routes else ():
         lists = document.routes[number].lists

@@ -17,9 +17,11 @@ T = TypeVar("T")
 
 
 def produced(producers: Sequence[Callable[[], Iterable[T]]], continues: Callable[[T], bool]) -> Generator[T]:
-    """After an item that `continues`, the next one is from the same producer. A single producer runs in this process.
+    """Runs each producer in a process of its own, and yields the items of all as they arrive. A single producer runs in this
+    process.
 
-    Raises what a producer raises, and ChildProcessError if one dies.
+    If `continues(item)` is true, the next item comes from the same producer. Raises what a producer raises, and
+    ChildProcessError if a process dies.
     """
     if len(producers) == 1:
         yield from producers[0]()
@@ -47,7 +49,10 @@ def produced(producers: Sequence[Callable[[], Iterable[T]]], continues: Callable
 
 
 def _receive(pipe: Any) -> Any:
-    """None at the end."""
+    """Returns a producer's next item from its pipe, or None if the producer has finished.
+
+    Raises the exception that the producer has sent, and ChildProcessError if its process has died.
+    """
     try:
         item = pipe.recv()
     except (EOFError, OSError) as error:

@@ -53,15 +53,24 @@ class Autoscaler:
     policy: Policy
     datacenter: str | None = None
     dry_run: bool = False
-    _absent_since_s: dict[str, float] = field(default_factory=dict, init=False)  # These nodes run no member.
+    _absent_since_s: dict[str, float] = field(
+        default_factory=dict, init=False
+    )  # since when each node has run no member
 
     def check(self) -> None:
-        """Raises StartError if the cluster or the provider cannot be asked, or the data centre is unclear."""
+        """Asks the cluster and the provider once, so that a wrong set-up shows at the start.
+
+        Raises StartError if either cannot be asked, or if it is unclear which data centre to scale.
+        """
         self._own_datacenter(self.cluster.observe())
         self.provider.inventory()
 
     def run_round(self, now_s: float) -> Report:
-        """Takes at most one step. An error is reported, and a later round tries again."""
+        """Observes the cluster, takes at most one step (adding, draining or releasing nodes), and returns what it did and
+        why.
+
+        A StartError becomes a report to wait, and a later round tries again. With `dry_run`, the step is only reported.
+        """
         try:
             report = self._step(now_s)
         except StartError as error:
@@ -72,7 +81,7 @@ class Autoscaler:
         nodes, drain = self.provider.inventory()
         state = self.cluster.observe()
         datacenter = self._own_datacenter(state)
-        members: dict[str, list[str]] = {}  # by node
+        members: dict[str, list[str]] = {}  # the names of the members that each node runs
         for name in state.members:
             if state.datacenters[name] == datacenter:
                 members.setdefault(_node_of(name, state, nodes), []).append(name)
@@ -126,7 +135,9 @@ class Autoscaler:
         return Report(WAIT, reason)
 
     def _own_datacenter(self, state: Observation) -> str:
-        """Raises StartError if --datacenter is wrong, or is needed and missing."""
+        """Returns the name of the data centre to scale. Raises StartError if --datacenter is wrong, or is missing although
+        there are several.
+        """
         names = sorted({*state.datacenters.values()})
         if self.datacenter is None and len(names) == 1:
             return names[0]
@@ -136,11 +147,15 @@ class Autoscaler:
 
 
 def _node_of(member: str, state: Observation, nodes: list[str]) -> str:
-    """Returns the one of these nodes that runs a member, or else the member's name. A pod is the first label of its host."""
+    """Returns which of the provider's `nodes` runs a member, or the member's own name if none does.
+
+    A node runs the member if it has the member's name, or if its name is the first label of the member's host, as a pod's is.
+    """
     pod = state.machines.get(member, "").partition(".")[0]
     return pod if pod in nodes and member not in nodes else member
 
 
 def _has_left(drain: Drain, state: Observation) -> bool:
+    """Returns whether a topology of the same cluster, later than the note of the drain, has no member of the drained node."""
     stays = any(name in drain.members or _node_of(name, state, [drain.node]) == drain.node for name in state.members)
     return state.cluster == drain.cluster and state.epoch > drain.epoch and not stays

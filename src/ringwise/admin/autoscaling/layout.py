@@ -18,17 +18,18 @@ from ringwise.core.cluster.placement import fair_shares
 class Layout:
     """The nodes of one data centre, which are taken to be alike."""
 
-    racks: Sequence[str]  # Each node has one, which may be empty. The last node is drained first.
+    racks: Sequence[str]  # the rack of each node, or "" if it has none; the last node is drained first
     copies: int  # This is the N of the default bucket.
 
     def fullest(self, among: Sequence[int]) -> list[int]:
-        """Returns those of these nodes, by their indexes, that have the greatest share of the slots."""
+        """Returns the indexes, out of `among`, of the nodes that have the greatest share of the slots."""
         shares = _shares(self.racks, self.copies)
         greatest = max(shares[node] for node in among)
         return [node for node in among if shares[node] == greatest]
 
     def load_with(self, change: int) -> float:
-        """Returns the factor by which the load of the fullest nodes changes with so many more nodes, or with one less for -1.
+        """Returns the factor by which the load of the fullest nodes changes if `change` nodes are added. A `change` of -1
+        removes the last node.
 
         Each new node is expected in the smallest rack, as a spread constraint of Kubernetes places it.
         """
@@ -42,7 +43,7 @@ class Layout:
 
     @property
     def needs_last_node(self) -> bool:
-        """Whether the last node is alone in its rack, and no other rack is free to take its copies."""
+        """Returns whether the last node is alone in its rack, and no other rack is free to take its copies."""
         return self.racks.count(self.racks[-1]) == 1 and 1 < len({*self.racks}) <= self.copies
 
 

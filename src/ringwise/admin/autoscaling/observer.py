@@ -26,11 +26,11 @@ class Observation:
     changing: bool
     copies: list[Copies]  # N of each bucket
     members: list[str]
-    down: list[str]  # they do not answer, or gossip does not call them alive
-    datacenters: dict[str, str]  # by member
-    usage: dict[str, Resources]  # of the members that have answered twice in a row
-    racks: dict[str, str] = field(default_factory=dict)  # by member; a node of 0.7.0 tells none
-    machines: dict[str, str] = field(default_factory=dict)  # by member
+    down: list[str]  # members that do not answer, or that gossip does not call alive
+    datacenters: dict[str, str]  # the data centre of each member
+    usage: dict[str, Resources]  # the load of each member that has answered twice in a row
+    racks: dict[str, str] = field(default_factory=dict)  # the rack of each member; a node of 0.7.0 tells none
+    machines: dict[str, str] = field(default_factory=dict)  # the machine of each member
     heal_after_s: int = 0  # It is 0 if healing is off.
 
 
@@ -44,7 +44,11 @@ class Observer:
         self._readings: dict[str, Info] = {}
 
     def observe(self) -> Observation:
-        """Raises CallError if no member answers."""
+        """Asks all members for their counters, and returns the state of the cluster with each member's load since the
+        previous call.
+
+        Raises CallError if no member answers.
+        """
         first = self._find_members()
         with ThreadPoolExecutor(THREADS) as threads:
             replies = zip(self._members, threads.map(_info, self._members), strict=True)
@@ -77,7 +81,10 @@ class Observer:
         )
 
     def _find_members(self) -> Info:
-        """Notes the addresses of the members, and returns the INFO of the node that named them. Raises CallError."""
+        """Refreshes the addresses of the members from the first known node that answers, and returns that node's INFO.
+
+        Raises CallError if no node answers.
+        """
         errors = []
         for node in dict.fromkeys([self._newest, self._seed, *self._members]):
             try:
@@ -90,16 +97,24 @@ class Observer:
         raise errors[0]
 
     def leave(self, name: str) -> None:
-        """Lets a member begin to hand over its data. Raises CallError."""
+        """Tells the cluster that a member is to hand over its data and leave, without waiting for the handover. Raises
+        CallError if that fails.
+        """
         self._newest.call("RW.MEMBERS", "LEAVE", name, timeout_s=DECISION_TIMEOUT_S)
 
     def leave_machine(self, name: str) -> None:
-        """Does the same for all members of a machine. Raises CallError."""
+        """Tells the cluster that all members of a machine are to hand over their data and leave. Raises CallError if that
+        fails.
+        """
         self._newest.call("RW.MEMBERS", "LEAVE-MACHINE", name, timeout_s=DECISION_TIMEOUT_S)
 
 
 def _addresses(node: NodeClient) -> list[tuple[str, int]]:
-    """Returns an address for each member. Processes that share one are reached at their cluster ports. Raises CallError."""
+    """Asks a node for an address of each member. If some members share a client port, it returns the cluster ports of all
+    members instead.
+
+    Raises CallError if the node does not answer.
+    """
     addresses = list(map(parse_address, node.json("RW.MEMBERS")))
     if len({*addresses}) == len(addresses):
         return addresses
@@ -115,7 +130,10 @@ def _info(node: NodeClient) -> Info:
 
 
 def usage_between(before: Info, after: Info) -> Resources | None:
-    """The rates between two readings of a node. None if it has restarted, or its counters or its clock were set back."""
+    """Returns a node's requests per second, cores in use and bytes on disk, from two readings of its INFO.
+
+    Returns None if the node has restarted in between, or if its counters or its clock were set back.
+    """
 
     def growth(name: str) -> float:
         return float(after[name]) - float(before[name])

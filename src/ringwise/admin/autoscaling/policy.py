@@ -50,18 +50,23 @@ class Decision(NamedTuple):
 
     change: int
     reason: str
-    load: str = ""  # apart from the reason, because it differs each time
+    load: str = ""  # the load in words, kept apart from the reason because it differs in each round
 
 
 class Policy:
-    """Remembers since when the load has been high or low. Times are monotonic seconds."""
+    """Decides how many nodes to add or drain. It remembers since when the load has been high or low. Times are monotonic
+    seconds.
+    """
 
     def __init__(self, limits: Limits, now_s: float) -> None:
         self._limits = limits
         self.start_cool_down(now_s)  # an earlier autoscaler may have changed the cluster a moment ago
 
     def start_cool_down(self, now_s: float) -> None:
-        """Forgets the load so far. Call it while the cluster changes, because copying is load, too."""
+        """Starts a period in which no change is decided, and forgets for how long the load has been high or low.
+
+        Call it while the cluster changes, because copying data is load, too.
+        """
         self._cool_until_s = now_s + self._limits.cool_down_s
         self._direction = 0
         self._since_s = now_s
@@ -76,10 +81,10 @@ class Policy:
         layout: Layout | None = None,
         measured: Sequence[int] = (),
     ) -> Decision:
-        """The next step for a cluster in which no change is under way.
+        """Returns how many nodes to add or drain now, and why. No change of the members may be under way.
 
-        `usage` has the nodes that could be measured, and `measured` their indexes in the `layout`. Without a layout, there are
-        no racks. `copies` is the largest N of a bucket.
+        `usage` has the load of the nodes that could be measured, and `measured` their indexes in the `layout`. Without a
+        layout, there are no racks. `copies` is the largest N of any bucket. No node is drained while `down` names a member.
         """
         limits = self._limits
         if not usage:
@@ -105,6 +110,10 @@ class Policy:
         return Decision(change, reason, f"{who} use {load:.0%} of their capacity for {resource}")
 
     def _wanted(self, layout: Layout, load: float, busiest: float, copies: int) -> tuple[int, str]:
+        """Returns the change in the number of nodes that the load and the limits call for, before any delay, and the reason.
+
+        `load` is the mean share of capacity that the fullest nodes use, and `busiest` the greatest share of any single node.
+        """
         nodes = len(layout.racks)
         least = self._limits.nodes_min
         most = self._limits.nodes_max
@@ -115,9 +124,8 @@ class Policy:
         if load > GROW_ABOVE:
             if nodes >= most:
                 return 0, f"the load is high, but --max is {most}"
-            allowed = range(
-                min(most - nodes, nodes)
-            )  # If none of these is enough, the result is the number after them.
+            # If none of these numbers of new nodes is enough, the result is the next greater number.
+            allowed = range(min(most - nodes, nodes))
             more = bisect_left(allowed, True, key=lambda more: load * layout.load_with(more) <= GROW_TO)
             return more, f"the load is above {GROW_ABOVE:.0%}"
         if busiest > GROW_ABOVE:
@@ -131,7 +139,10 @@ class Policy:
         return -1, f"the load would be below {SHRINK_BELOW:.0%} with one node less"
 
     def _delayed(self, now_s: float, change: int, reason: str) -> tuple[int, str]:
-        """Holds a change back until its reason has lasted, and the cool-down is over."""
+        """Returns `change` and its reason once the change has been wanted for long enough, and the cool-down is over.
+
+        Until then it returns 0, with a reason that says what it waits for. Letting a change pass starts a new cool-down.
+        """
         limits = self._limits
         direction = min(change, 1)
         if direction != self._direction:

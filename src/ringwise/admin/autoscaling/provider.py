@@ -15,12 +15,15 @@ class Drain(msgspec.Struct, frozen=True):
 
     node: str
     cluster: str
-    epoch: int  # of a topology in which the node is still a member
+    epoch: int  # the epoch of a topology in which the node is still a member
     members: tuple[str, ...] = ()  # These are the node's members, if it runs `--processes`.
 
 
 def decode_drain(text: str, place: str) -> Drain | None:
-    """None for an empty text. Raises StartError, which names the `place` of the text."""
+    """Decodes the stored note of a drain, or returns None if the text is empty.
+
+    Raises StartError if the note is damaged. `place` tells the user where the note is stored.
+    """
     try:
         return msgspec.json.decode(text, type=Drain) if text else None
     except MALFORMED as error:
@@ -35,15 +38,20 @@ class Inventory(NamedTuple):
 
 
 class Provider(Protocol):
-    """All methods raise StartError. `inventory` is called before each of the others."""
+    """Starts and stops nodes for the autoscaler.
+
+    All methods raise StartError if they fail. `inventory` is called before each of the other methods.
+    """
 
     def inventory(self) -> Inventory: ...
 
     def add(self, count: int) -> None:
-        """Starts empty nodes, which join the cluster. Deletes the note of a drain."""
+        """Starts `count` empty nodes, which join the cluster, and deletes the note of any drain."""
 
     def note_drain(self, drain: Drain) -> None:
-        """Stores the note, in the place of an earlier one."""
+        """Stores the note that a node is being drained, and so replaces any earlier note."""
 
     def release(self, node: str) -> None:
-        """Stops a node that has left, deletes its disk, and deletes the note last. It may be repeated after a crash."""
+        """Stops a node that has left the cluster, deletes its disk, and last deletes the note of its drain. It may be
+        repeated after a crash.
+        """

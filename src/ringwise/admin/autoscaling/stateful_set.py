@@ -29,7 +29,9 @@ TIMEOUT_S = 10.0
 
 
 def connect() -> client.ApiClient:
-    """A client with the settings of kubectl, or else with the service account of this pod. Raises StartError."""
+    """Returns a Kubernetes client with the settings of kubectl, or else with the service account of this pod. Raises
+    StartError if neither exists.
+    """
     try:
         load_kube_config()  # type: ignore[no-untyped-call]
     except ConfigException as error:
@@ -54,14 +56,14 @@ def _api_errors() -> Iterator[None]:
 
 
 class StatefulSetProvider(Provider):
-    """Keeps the note of a drain as an annotation of the StatefulSet."""
+    """Adds and removes nodes by scaling a StatefulSet. It keeps the note of a drain as an annotation of the StatefulSet."""
 
     def __init__(self, api: client.ApiClient, namespace: str, name: str) -> None:
         self._apps = client.AppsV1Api(api)
         self._core = client.CoreV1Api(api)
         self._namespace = namespace
         self._name = name
-        self._set: Any = None  # as it was read last
+        self._set: Any = None  # the StatefulSet as it was last read
 
     @_api_errors()
     def inventory(self) -> Inventory:
@@ -106,7 +108,10 @@ class StatefulSetProvider(Provider):
         return [f"{each.metadata.name}-{pod}" for pod in pods for each in self._set.spec.volume_claim_templates or ()]
 
     def _patch(self, replicas: int, annotations: dict[str, str | None]) -> None:
-        """None deletes an annotation."""
+        """Sets the number of replicas and the given annotations of the StatefulSet. The value None deletes an annotation.
+
+        The request fails if somebody else has changed the StatefulSet since it was last read.
+        """
         metadata = {"resourceVersion": self._set.metadata.resource_version, "annotations": annotations}
         self._set = self._apps.patch_namespaced_stateful_set(
             self._name,

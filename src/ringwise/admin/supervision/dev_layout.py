@@ -21,7 +21,7 @@ NODES = 3
 HOST = "127.0.0.1"
 DIRECTORY = Path("data")
 DATACENTERS = ("eu", "us", "asia")
-WAN_PORT_OFFSET = 2000  # from the peer port of a node (dev_wan.py)
+WAN_PORT_OFFSET = 2000  # a node's WAN port is its peer port plus this (dev_wan.py)
 
 
 @dataclass(frozen=True)
@@ -45,16 +45,15 @@ class NodeLayout:
 
 
 class ClusterState(msgspec.Struct):
-    """dev.json."""
+    """The contents of dev.json: which nodes the cluster has, and where their ports begin."""
 
     format: int
     nodes: int  # the highest number of a node
     port: int
-    formed: bool = (
-        False  # every node has been a member, so a node with an empty directory joins, the first one included
-    )
+    # Every node has been a member. From then on, any node with an empty directory joins the others, even the first.
+    formed: bool = False
     absent: list[int] = []  # numbers up to `nodes` that no node has (any more)
-    datacenters: dict[int, str] = {}  # by number of a node; empty if there is one data centre
+    datacenters: dict[int, str] = {}  # the data centre of each node, by its number; empty if there is only one
 
     @property
     def numbers(self) -> list[int]:
@@ -68,7 +67,10 @@ class Layout:
 
     @classmethod
     def open(cls, directory: Path, nodes: int | None, port: int | None, datacenters: int | None = None) -> Layout:
-        """The layout recorded in the directory, which the options may not contradict, or a new one."""
+        """Returns the layout that is recorded in the directory, or a new one from the options if the directory has none.
+
+        Raises StartError if an option contradicts the recorded layout, or if the directory cannot be used.
+        """
         if (directory / "identity").exists():
             raise StartError(f"{directory} is the directory of a single node; choose another --data-dir")
         try:
@@ -110,7 +112,9 @@ class Layout:
         return [self.node(number) for number in self.state.numbers]
 
     def free_nodes(self) -> list[NodeLayout]:
-        """Nodes that could be added. Directories of earlier members stay as they are."""
+        """Returns the nodes that could be added. It skips the numbers whose directories still have the data of an earlier
+        member.
+        """
         numbers = sorted({*range(1, NODES_MAX + 1)} - {*self.state.numbers})
         free = [self.node(number) for number in numbers]
         return [node for node in free if node.cluster_port < 65536 and not (node.data_dir / "topology").exists()]
@@ -122,7 +126,9 @@ class Layout:
         self._set_numbers(numbers)
 
     def _datacenter_of(self, number: int) -> str:
-        """A new node comes into the data centre with the fewest."""
+        """Returns the data centre of a node, or "" if the cluster has only one. A new node gets the data centre with the
+        fewest nodes.
+        """
         names = list(self.state.datacenters.values())
         return self.state.datacenters.get(number) or min(names, key=names.count, default="")
 
@@ -149,12 +155,14 @@ class Layout:
         )
 
     def join_address(self, node: NodeLayout) -> str | None:
-        """The peer address that a node with an empty directory joins; None for the first node of a new cluster."""
+        """Returns the peer address through which this node joins if its directory is empty. Returns None for the first node
+        of a new cluster, or the only node.
+        """
         other = self.other(node)
         if other is None or (node.number == 1 and not self.state.formed):
             return None
         return f"{HOST}:{other.peer_port}"
 
     def other(self, node: NodeLayout) -> NodeLayout | None:
-        """The first other node."""
+        """Returns the first node of the cluster apart from `node`, or None if there is no other."""
         return next((other for other in self.nodes() if other.number != node.number), None)

@@ -19,17 +19,21 @@ UNDER_WAY_MAX = 4 * 1024 * 1024  # bytes in one direction of a connection, as a 
 
 
 class Wan:
-    """Listens on the WAN port of each node."""
+    """The simulated network between data centres. It listens on a WAN port for each node, and forwards to that node after a
+    delay.
+    """
 
     def __init__(self, latency_ms: float) -> None:
         self.latency_ms = latency_ms  # each way
-        self.bytes = 0  # that have crossed, in both directions
+        self.bytes = 0  # the bytes that have crossed, in both directions together
         self.is_cut = False
         self.ends: set[_End] = set()
         self._ports: dict[int, tuple[asyncio.Server, asyncio.DatagramTransport]] = {}
 
     async def listen(self, node: NodeLayout) -> None:
-        """Opens the WAN port of a node, if it needs one. Raises StartError."""
+        """Opens the WAN port of a node, unless it is open already or the cluster has one data centre. Raises StartError if
+        the port cannot be used.
+        """
         if not node.datacenter or node.wan_port in self._ports:
             return
         loop = asyncio.get_running_loop()
@@ -42,7 +46,11 @@ class Wan:
         self._ports[port] = server, datagrams
 
     def change(self, cut: bool, latency_ms: float | None) -> dict[str, object]:
-        """Does what `ringwise dev wan` asks for, and returns the answer. Raises StartError."""
+        """Cuts the network if `cut` is true, sets its latency unless that is None, and returns the state for `ringwise dev
+        wan` to print.
+
+        Raises StartError if the cluster has only one data centre.
+        """
         if not self._ports:
             raise StartError("this cluster has one data centre; start another one with --datacenters 2")
         if latency_ms is not None:
@@ -56,7 +64,7 @@ class Wan:
         return {"text": text, "cut": self.is_cut, "latency_ms": self.latency_ms, "bytes": self.bytes}
 
     def heal(self) -> None:
-        """Connections from before the cut have lost data, so they end."""
+        """Ends a cut of the network, and aborts the connections from before the cut, because they have lost data."""
         if self.is_cut:
             self.is_cut = False
             self._abort()
@@ -76,12 +84,14 @@ class _End(asyncio.Protocol):
     """A connection to one of two nodes. What arrives here leaves at the other end, after the latency."""
 
     def __init__(self, wan: Wan, port: int, other: _End | None = None) -> None:
-        """Without `other`, a node has dialled, and this end dials the peer port."""
+        """Creates one end of a relayed connection. Without `other`, a node has connected to this end, which then opens the
+        other end to the peer `port`.
+        """
         self._wan = wan
         self._port = port
         self._other = other
         self._loop = asyncio.get_running_loop()
-        self._under_way: deque[tuple[float, bytes]] = deque()  # with the time of arrival; b"" ends the connection
+        self._under_way: deque[tuple[float, bytes]] = deque()  # when to deliver which bytes; b"" ends the connection
         self._size = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -136,7 +146,7 @@ class _End(asyncio.Protocol):
 
 
 class _Datagrams(asyncio.DatagramProtocol):
-    """Those of gossip, on their way to one node."""
+    """Forwards the datagrams of gossip to one node, after the latency."""
 
     def __init__(self, wan: Wan, port: int) -> None:
         self._wan = wan

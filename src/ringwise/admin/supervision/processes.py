@@ -39,7 +39,7 @@ from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
 from ringwise.storage.set_aside import last_set_aside
 
 PROCESSES_MAX = 128
-AUTO = 0  # in the place of a number of processes
+AUTO = 0  # as a number of processes, this means as many as the cores and the memory allow
 PROCESS_MB_MIN = 256  # An idle process takes about 90 MB, and the memtables and caches need their share.
 PAUSE_S = 0.5  # before a process starts again; twice as long each time, up to `PAUSE_MAX_S`
 PAUSE_MAX_S = 30.0
@@ -47,19 +47,19 @@ STABLE_S = 60.0  # after a run of this length, the pause is short again
 POLL_S = 0.05
 HANG_TIMEOUT_S = 60  # The systemd unit and the liveness probe of the Helm chart wait as long.
 ABORT_S = 5.0  # A hung process has so long to write its traceback, before it is killed.
-KILLED = 128  # and the number of the signal: the exit code that shells give
+KILLED = 128  # as in a shell, the exit code of a killed process is this plus the number of the signal
 LOCK = "serve.lock"
 SHARED_OUT = ("memtable_mb", "cache_mb", "hints_max")  # all processes together use what one node would
 
 
 def usable_cores() -> int:
-    """The cores that this process may use, by its affinity and by the quotas of its control groups."""
+    """Returns how many cores this process may use, by its affinity and by the quotas of its control groups."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return max(1, int(min([cores, *core_limits()])))
 
 
 def check_single(directory: Path) -> None:
-    """Raises StartError if the directory has several members."""
+    """Checks that a single node may use this data directory. Raises StartError if it was made with --processes."""
     if (directory / LOCK).exists():
         raise StartError(f"{directory} was made with --processes: use this option again")
 
@@ -69,7 +69,9 @@ def _text(host: str, port: int | None) -> str:
 
 
 def _how_ended(directory: Path, name: str) -> int:
-    """Returns how a former member has ceased to be one, by the topology in its directory."""
+    """Returns how a former member left the cluster, such as LEFT or GIVEN_UP, by the topology in its directory. The result is
+    LEFT if that is unknown.
+    """
     try:
         document = saved_document((directory / TOPOLOGY_FILE).read_bytes())
     except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew) as error:
@@ -79,7 +81,7 @@ def _how_ended(directory: Path, name: str) -> int:
 
 
 class MemberProcess(ChildProcess):
-    """One of the processes, on a directory of its own."""
+    """One of the processes of `ringwise serve --processes`, with its own data directory."""
 
     def __init__(self, directory: Path, arguments: list[str]) -> None:
         super().__init__(arguments)
@@ -87,12 +89,15 @@ class MemberProcess(ChildProcess):
 
     @property
     def name(self) -> str:
-        """The name of the member, or that of the directory until the member has one."""
+        """Returns the name of the member, or the name of its directory until the member has a name."""
         return summary_of(self.directory).name or self.directory.name
 
 
 class ProcessSupervisor(Supervisor[MemberProcess]):
-    """The processes of this host. `values` are those of the options of `ringwise serve`; `command_line` makes words of them."""
+    """Runs the processes of `ringwise serve --processes` on this host, and restarts those that end.
+
+    `values` has the options of `ringwise serve` by name. `command_line` turns such options into the arguments of a process.
+    """
 
     def __init__(
         self, count: int, command_line: Callable[[Mapping[str, Any]], list[str]], values: Mapping[str, Any]
@@ -103,7 +108,11 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         self._values = values
 
     async def run(self) -> int:
-        """Runs until a signal, or until no process is left; returns the exit code of the worst. Raises StartError."""
+        """Starts the processes, and keeps them running until a signal comes or none is left. Returns the highest exit code
+        among them.
+
+        Raises StartError if the directory or the ports cannot be used.
+        """
         log.set_up("supervisor")
         values = self._values
         if (self._directory / "identity").exists():
@@ -142,7 +151,10 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         )
 
     def _check_seeds(self) -> None:
-        """Raises StartError if healing has taken this machine out of its cluster, and it would now found another one."""
+        """Refuses a start without --join, by raising StartError, if healing has taken this machine out of its cluster.
+
+        The machine would otherwise found another cluster.
+        """
         summaries = {each: summary_of(each) for each in self._directory.glob("p[0-9]*")}
         if self._values["join"] or any(summary.is_member for summary in summaries.values()):
             return
@@ -151,7 +163,12 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
                 raise StartError(f"healing has taken {self._directory} out of its cluster: start it with --join")
 
     def _add_processes(self) -> None:
-        """Those of members first, then new ones. Raises StartError if there are too many members, or too few ports."""
+        """Chooses the directory and ports of each process, without starting it. Directories of members are used first, then
+        new ones.
+
+        The directory of a former member is renamed. Raises StartError if there are more members than processes, or if ports
+        collide.
+        """
         members: list[int] = []
         free: list[int] = []
         for number in range(1, PROCESSES_MAX + 1):
@@ -189,7 +206,9 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             raise StartError(f"the ports of {self._count} processes must differ: {', '.join(map(str, sorted(ports)))}")
 
     def _advertised(self, offset: int) -> dict[str, Any]:
-        """The advertised ports count up, as the ports of the processes do."""
+        """Returns the --advertise options of one process. Its peer port and its cluster port are those of the first process
+        plus `offset`.
+        """
         peers, clients, cluster_port = (self._values[f"advertise{each}"] for each in ("", "_clients", "_cluster_port"))
         return {
             "advertise": peers and _text(peers[0], peers[1] and peers[1] + offset),
@@ -198,7 +217,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         }
 
     def _first_address(self, peer_port: int) -> tuple[str, int]:
-        """Where the other processes reach the first one."""
+        """Returns the address at which the other processes reach the first one. A wildcard host becomes the loopback address."""
         host = hosts_in(self._values["host"])[0]
         return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), peer_port
 
@@ -222,7 +241,12 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         return self._command_line(values)
 
     async def _keep_running(self, process: MemberProcess) -> int:
-        """Starts a process again whenever it ends, until the stop. Returns its last exit code."""
+        """Runs a process, and restarts it after a growing pause whenever it ends, until the supervisor stops. Returns its
+        last exit code.
+
+        Later processes wait until the first is a member. A process is not restarted if its member has left or its directory
+        is a copy. If it cannot start and no other process runs, the supervisor stops.
+        """
         code = 0
         pause_s = PAUSE_S
         first = next(iter(self._nodes.values()))
@@ -256,7 +280,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             pid = process.pid
             watchdog = asyncio.create_task(self._kill_if_hung(process, heartbeats))
             try:
-                if self._stop.is_set():  # since then, so it has had no signal
+                if self._stop.is_set():  # the stop came during the start, so the process has got no signal
                     await process.stop()
                 return pid, await process.wait()
             finally:

@@ -39,7 +39,7 @@ CUT = {"both": "", "in": " (nothing sent to it arrives)", "out": " (nothing it s
 
 
 class ChildProcess:
-    """A `ringwise serve`, running or not."""
+    """A child process that runs `ringwise serve`. It can be started again after it has ended."""
 
     def __init__(self, arguments: list[str]) -> None:
         self.arguments = arguments
@@ -51,7 +51,9 @@ class ChildProcess:
         return self._process.pid if self._process is not None and self._process.returncode is None else None
 
     async def start(self, log: IO[bytes] | None = None, stdin: int = asyncio.subprocess.PIPE) -> None:
-        """Starts it. It writes to `log`, or to the output of this process. If `stdin` is a socket, it sends heartbeats there."""
+        """Starts the process. It writes to `log`, or else to the output of this process. If `stdin` is a socket, the child
+        sends heartbeats there.
+        """
         self.stopping = False
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
@@ -73,7 +75,9 @@ class ChildProcess:
         return await self._process.wait()
 
     async def stop(self, timeout_s: float | None = None) -> None:
-        """Stops it cleanly; kills it where that takes longer than `timeout_s`."""
+        """Stops the process with SIGTERM, and waits until it has ended. Kills the process if that takes longer than
+        `timeout_s`.
+        """
         process = self._process
         if process is None or process.returncode is not None:
             return
@@ -87,7 +91,11 @@ class ChildProcess:
             await process.wait()
 
     def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
-        """Sends a signal. `Process.send_signal` would reap a process that has just ended, and asyncio would report code 255."""
+        """Sends a signal to the process, if it runs.
+
+        It avoids `Process.send_signal`, which would reap a process that has just ended, so that asyncio would report code
+        255.
+        """
         if (pid := self.pid) is not None:
             with contextlib.suppress(ProcessLookupError):  # It has ended, and `wait` is about to say how.
                 os.kill(pid, number)
@@ -109,7 +117,10 @@ class NodeProcess(ChildProcess):
             await super().start(log, stdin)
 
     def ready(self, members: int) -> bool:
-        """Whether it answers, and has links to so many members. Blocks: called in a thread."""
+        """Returns whether the node answers, and counts at least `members` members as up. It blocks, so call it in a thread.
+
+        Raises StartError if the node wants a password that the supervisor lacks.
+        """
         try:
             info = self.client.info("ringwise")
         except CallError as error:
@@ -122,11 +133,13 @@ class NodeProcess(ChildProcess):
         return info.get("node") == self.layout.name and int(info["members_up"]) >= members
 
     def cut_off(self) -> bool:
-        """Whether `dev partition` holds. Blocks; raises CallError."""
+        """Asks the node whether `ringwise dev partition` has cut it off. It blocks, and raises CallError if the node does not
+        answer.
+        """
         return self.client.info("ringwise").get("cut_off") == "1"
 
     def last_words(self) -> str:
-        """The reason why it ended: its error line, else the last line of its log."""
+        """Returns why the node has ended: the last error line in the log of this run, or else the log's last line."""
         with self.layout.log.open("rb") as log:
             log.seek(self._log_start)
             lines = [line.strip() for line in log.read().decode(errors="replace").splitlines() if line.strip()]
@@ -148,7 +161,9 @@ class Supervisor(Generic[Child]):
         self._lock: IO[bytes] | None = None
 
     def _claim_directory(self, command: str) -> None:
-        """Creates and locks the directory; raises StartError."""
+        """Creates the data directory, and locks it against a second `ringwise COMMAND`. Raises StartError if it is locked or
+        cannot be written.
+        """
         try:
             self._directory.mkdir(parents=True, exist_ok=True)
             self._lock = (self._directory / f"{command}.lock").open("ab")
@@ -178,7 +193,9 @@ class Supervisor(Generic[Child]):
 
 
 class DevSupervisor(Supervisor[NodeProcess]):
-    """All the nodes of a layout, and the socket that `dev start` and `dev stop` talk to."""
+    """Runs the nodes of `ringwise dev`, and serves the socket through which commands such as `dev start` and `dev stop`
+    control them.
+    """
 
     def __init__(
         self, layout: Layout, options: list[str], credentials: Credentials, print_line: Callable[[str], None], wan: Wan
@@ -192,7 +209,11 @@ class DevSupervisor(Supervisor[NodeProcess]):
         super().__init__(layout.directory, nodes)
 
     async def run(self, welcome: Callable[[list[tuple[NodeLayout, int]], float], None]) -> None:
-        """Starts all nodes, calls `welcome`, and runs until a signal. Raises StartError, with no node left running."""
+        """Starts all nodes, calls `welcome` when they are ready, and runs until a signal.
+
+        `welcome` gets each running node with its process id, and the seconds that the start took. If the start fails, all
+        nodes are stopped, and StartError is raised.
+        """
         self._claim_directory("dev")
         _check_ports(self._layout.nodes())
         self._handle_signals()
@@ -235,7 +256,9 @@ class DevSupervisor(Supervisor[NodeProcess]):
             raise StartError(f"cannot write to {self._directory}: {error.strerror}") from error
 
     async def _start_all(self) -> list[NodeProcess]:
-        """Starts every node whose directory is there, and returns them; raises StartError where there is none."""
+        """Starts all nodes except those that have lost their directories, and returns the started ones. Raises StartError if
+        no node can start.
+        """
         # Whether a lost node is to be replaced is known to running nodes only, so `dev start` asks them later.
         losses = {number: self._loss(node.layout) for number, node in self._nodes.items()}
         startable = [node for number, node in self._nodes.items() if losses[number] is None]
@@ -249,10 +272,10 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return startable
 
     def _loss(self, node: NodeLayout) -> str | None:
-        """The reason why a node must not be started: its directory is gone. None where it may start.
+        """Returns a message for the user if a node must not start because its directory is gone, and None if it may start.
 
-        With an empty directory the others would refuse it, unless `ringwise replace` has given up the lost one. The directory is
-        not created either, so that the lost one can be put back.
+        The other nodes would refuse it with an empty directory, unless `ringwise replace` has given up the lost one. The
+        directory is not created either, so that the lost one can be put back.
         """
         if not self._layout.state.formed or (node.data_dir / "identity").exists():
             return None
@@ -262,7 +285,11 @@ class DevSupervisor(Supervisor[NodeProcess]):
         )
 
     def _find_seed(self, node: NodeLayout) -> NodeLayout | None:
-        """A running node that knows this one as given up, so that it can join there anew. Blocks: called in a thread."""
+        """Returns a running node that knows `node` as given up, so that `node` can join through it anew, or None if there is
+        none.
+
+        It blocks, so call it in a thread.
+        """
         for other in self._nodes.values():
             if other.pid is not None:
                 with contextlib.suppress(CallError):
@@ -289,7 +316,11 @@ class DevSupervisor(Supervisor[NodeProcess]):
             )
 
     async def _until_ready(self, nodes: list[NodeProcess], *, all_needed: bool = True) -> None:
-        """Waits until the nodes are ready. One that ends raises StartError, or, unless all are needed, is left out."""
+        """Waits until each of the nodes answers, and has links to all running nodes.
+
+        Raises StartError if that takes too long, or if a node ends. Without `all_needed`, nodes that end are left out, as
+        long as one remains.
+        """
         timeout_s = READY_TIMEOUT_S * max(1, len(nodes) / 3)
         deadline = time.monotonic() + timeout_s
         waiting = list(nodes)
@@ -339,7 +370,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
             writer.close()
 
     def described(self) -> list[dict[str, object]]:
-        """All nodes, as JSON has them; `pid` is None where a node does not run."""
+        """Returns the name, process id, ports and paths of each node, for JSON. `pid` is None if the node does not run."""
         return [
             {
                 "name": node.layout.name,
@@ -355,6 +386,11 @@ class DevSupervisor(Supervisor[NodeProcess]):
         ]
 
     async def _do(self, command: str, number: int | None, direction: str) -> str:
+        """Runs a `ringwise dev` command, such as start, stop or partition, for the node with this number, and returns the
+        text to print.
+
+        Without a number, the command is `add`, or `heal` for all nodes. Raises StartError if the command fails.
+        """
         if number is None:
             return await (self._add() if command == "add" else self._heal_all())
         node = self._nodes.get(number)
@@ -389,7 +425,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{name} is up: pid {node.pid}, port {node.layout.port}"
 
     async def _add(self) -> str:
-        """Starts one more node, which joins the cluster."""
+        """Starts one more node, waits until it has joined the cluster, and returns the text to print."""
         seed = next((node.layout for node in self._nodes.values() if node.pid is not None), None)
         layout = next(filter(_has_free_ports, self._layout.free_nodes()), None)
         if seed is None or layout is None:
@@ -412,7 +448,9 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{layout.name} has joined, and gets its share of the data: pid {node.pid}, port {layout.port}; see: {progress}"
 
     async def _remove(self, node: NodeProcess) -> str:
-        """Lets a node hand over its data, and waits until it has left."""
+        """Lets a node hand over its data, waits until it has left, and returns the text to print. Raises StartError if it
+        cannot leave.
+        """
         name = node.layout.name
         if node.pid is None:
             if not await self._is_member(node):
@@ -440,7 +478,9 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return _farewell(node.layout)
 
     async def _is_member(self, node: NodeProcess) -> bool:
-        """False if another node says that this one is no member any more."""
+        """Returns whether a node is still a member of the cluster. It counts as one unless another running node says that it
+        is not.
+        """
         for other in [other for other in self._nodes.values() if other is not node and other.pid is not None]:
             with contextlib.suppress(CallError):
                 info = await asyncio.to_thread(other.client.info, "ringwise")
@@ -450,13 +490,15 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return True
 
     def _forget(self, node: NodeProcess) -> str:
-        """Does not start the node any more; returns what to tell."""
+        """Removes a node from the layout, so that it is never started again. Returns the message that it has left."""
         del self._nodes[node.layout.number]
         self._layout.remove(node.layout.number)
         return _farewell(node.layout)
 
     async def _cut(self, node: NodeProcess, command: str, direction: str) -> str:
-        """Cuts a node off, or joins it again and waits until it has its links."""
+        """Cuts a node off from the others if `command` is "partition". For "heal", it ends the cut and waits for the links.
+        Returns the text to print.
+        """
         name = node.layout.name
         port = node.layout.port
         if command == "partition":
@@ -476,7 +518,10 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{name} is no longer cut off, but has not reached all others yet"
 
     async def _is_cut_off(self, node: NodeProcess) -> bool:
-        """False for a node that does not run, since a partition ends with its node, or that does not answer."""
+        """Returns whether `ringwise dev partition` has cut a node off.
+
+        The result is False if the node does not answer or does not run, since a partition ends with its node.
+        """
         try:
             return node.pid is not None and await asyncio.to_thread(node.cut_off)
         except CallError:
@@ -501,7 +546,10 @@ class DevSupervisor(Supervisor[NodeProcess]):
             raise StartError(f"{name} cannot {command}: {error.reason}") from error
 
     async def _linked(self) -> bool:
-        """Whether all running nodes count each other as up within `HEAL_TIMEOUT_S`. One end of a link may do so first."""
+        """Waits up to `HEAL_TIMEOUT_S` until all running nodes count each other as up, and returns whether they do.
+
+        Each node is asked, because one end of a link may notice the link before the other.
+        """
         running = [node for node in self._nodes.values() if node.pid is not None]
         deadline = time.monotonic() + HEAL_TIMEOUT_S
         for node in running:
@@ -513,17 +561,17 @@ class DevSupervisor(Supervisor[NodeProcess]):
 
 
 def start_command(layout: Layout, node: NodeLayout) -> str:
-    """The command line that starts a node again."""
+    """Returns the `ringwise dev start` command line that starts a node again."""
     return f"{program()} dev start {node.number}{data_dir_option(layout)}"
 
 
 def replace_command(layout: Layout, node: NodeLayout) -> str:
-    """The command line that gives up the data of a node."""
+    """Returns the `ringwise replace` command line that gives up the data of a node."""
     return f"{program()} replace {node.name}{port_option(layout.other(node) or node)}"
 
 
 def port_option(node: NodeLayout) -> str:
-    """The option with which a command asks this node."""
+    """Returns the text " --port N" with which a command asks this node, or "" if the node has the default port."""
     return "" if node.port == CLIENT_PORT else f" --port {node.port}"
 
 
@@ -532,7 +580,7 @@ def _farewell(node: NodeLayout) -> str:
 
 
 def program() -> str:
-    """The command as the user typed it."""
+    """Returns the name of the `ringwise` program as the user typed it, with its path, for command lines in messages."""
     name = sys.argv[0]
     return name if name.endswith("ringwise") else "ringwise"
 
@@ -542,7 +590,11 @@ def data_dir_option(layout: Layout) -> str:
 
 
 def ask(directory: Path, command: str, node: int | None, direction: str = "both", **more: object) -> dict[str, object]:
-    """Sends a command to the supervisor that runs on a directory, and returns its answer (text, nodes). Raises StartError."""
+    """Sends a command to the `ringwise dev` that runs on a directory, and returns its answer, whose field "text" is for the
+    user.
+
+    Raises StartError if no supervisor answers, or if the command fails.
+    """
     with socket.socket(socket.AF_UNIX) as connection:
         try:
             with contextlib.chdir(directory):

@@ -14,7 +14,7 @@ HEARTBEATS_MAX = 65_536  # One read takes all that the socket can hold.
 
 
 async def until_hung(heartbeats: socket.socket, checks: int) -> None:
-    """Returns when so many checks in a row have found no heartbeat."""
+    """Waits until the process counts as hung: after its first heartbeat, `checks` checks in a row have found no new heartbeat."""
     has_started = False
     missed = 0
     while missed < checks:

@@ -46,19 +46,26 @@ from ringwise.wire.replies import json_value
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
 RECOUNT_S = 6.0  # until a quota no longer counts a temporary key that is gone
-COPIED_BYTES_PER_S = 50_000  # at least, by a busy node
-READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with these arguments
-ONE_COPY = ("one", "local_one")  # levels
+COPIED_BYTES_PER_S = 50_000  # even a busy node copies a temporary key at least so fast
+READ_AT_ONCE: dict[str, Words] = {
+    "list": (b"0", b"-1"),
+    "stream": (),
+}  # types that are read in one request, and its arguments
+ONE_COPY = ("one", "local_one")  # the levels that read a single copy
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {START_MEMBERS}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
 NOT_UPGRADED = "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
 
 
 class Cluster:
-    """The buckets and limits of a cluster. Raises CallError or TransferError."""
+    """The buckets and size limits of the cluster that is exported from or imported to. Its methods raise CallError or
+    TransferError.
+    """
 
     def __init__(self, node: NodeClient, level: str, warn: Callable[[str], None]) -> None:
-        """`warn` is told why a request has to wait."""
+        """Asks the node for the buckets, members and limits. `warn` is later called with the reason whenever a request has to
+        wait.
+        """
         self._node = node
         self._warn = warn
         self._level = level
@@ -68,11 +75,15 @@ class Cluster:
         self.limits = Limits(*(int(settings[f"rw.{noun}-bytes-max"]) for noun in ("key", "value", "collection")))
 
     def buckets(self) -> dict[str, Rules]:
-        """The rules by bucket. A bucket that follows the N of bucket 0 has no rule `n`, and so fits any cluster."""
+        """Returns the rules of each bucket. A bucket that follows the N of bucket 0 has no rule `n`, and so fits any cluster."""
         return {label: rules_in(description) for label, description in self._buckets.items()}
 
     def open(self, bucket: str, *, exports: bool = False) -> BucketClient:
-        """`exports`: nothing is written, so at level `one` a linearizable key may come from one copy, as all others do."""
+        """Returns a client for a bucket. Raises TransferError if there is no such bucket.
+
+        `exports` says that nothing will be written. At level `one`, a linearizable key may then be read from one copy, as all
+        other keys are.
+        """
         if bucket not in self._buckets:
             raise TransferError(f"there is no bucket {bucket!r}; `ringwise bucket list` shows all")
         takes_copies = exports and self._level.lower() in ONE_COPY
@@ -88,7 +99,11 @@ class Cluster:
         )
 
     def ensure_bucket(self, bucket: str, rules: Rules) -> Rules:
-        """Creates a bucket, or gives an unused numbered one these rules. Returns the rules that the bucket lacks then."""
+        """Creates a bucket with these rules, or gives them to a numbered bucket that is still unused. Any other bucket stays
+        as it is.
+
+        Returns those of the rules that the bucket lacks afterwards.
+        """
         present = self._buckets.get(bucket, {})
         lacking = {name: value for name, value in rules.items() if present.get(name) != value}
         if present and not (lacking and self._is_unused(bucket)):
@@ -114,13 +129,15 @@ def has_default_rules(rules: Rules) -> bool:
 
 
 def rules_in(description: Mapping[Any, Any]) -> Rules:
-    """Of a bucket as RW.BUCKET describes it."""
+    """Returns the rules of a bucket from its description by RW.BUCKET. It leaves out `n` if the bucket follows the N of
+    bucket 0.
+    """
     others = {"bucket", "number", "flushes"} | (set() if copies_decided_by(description["number"]) else {"n"})
     return {name: value for name, value in description.items() if name not in others}
 
 
 class BucketClient(Client):
-    """Reads and writes whole entries, through another node if one fails. All methods raise TransferError."""
+    """Reads and writes whole keys of one bucket, through another node if one fails. All methods raise TransferError."""
 
     def __init__(
         self,
@@ -153,11 +170,15 @@ class BucketClient(Client):
         self._room_due_s = 0.0  # until then, the bucket may be full only because of temporary keys
 
     def pages(self) -> Iterator[list[bytes]]:
-        """All keys that exist throughout the iteration, each once. Temporary ones are left out."""
+        """Yields the keys of the bucket in pages, without the temporary keys of imports. A key that exists throughout comes
+        exactly once.
+        """
         return ([key for key in keys if not is_temporary(key)] for keys in self._scan())
 
     def renew_incarnation(self) -> bool:
-        """Returns whether the bucket was flushed since the last call."""
+        """Fetches the bucket's `incarnation` again, and returns whether it has changed, which means that the bucket was
+        flushed meanwhile.
+        """
         flat: Any = json_value(self._checked(*self._ask([(b"RW.BUCKET", b"SHOW", self.label.encode())])))
         earlier = self.incarnation
         self.incarnation = _incarnation_in(dict(zip(flat[::2], flat[1::2], strict=True)))
@@ -170,7 +191,7 @@ class BucketClient(Client):
             yield keys
 
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
-        """An entry for each key, in order. A large collection is read only when the caller gets there."""
+        """Yields an entry for each key, in order. A large collection is read only when the iteration reaches it."""
         for key, (command, reply) in zip(keys, self._first_dumps(keys), strict=True):
             while (entry := self._entry(key, command, *self._checked(reply))) is None:
                 ((command, reply),) = self._first_dumps([key])
@@ -178,7 +199,10 @@ class BucketClient(Client):
             yield entry
 
     def _first_dumps(self, keys: list[bytes]) -> list[tuple[bytes, Any]]:
-        """The replies, each behind the command that has got it."""
+        """Asks for the first page of each key with RW.DUMP, and returns a pair (command, reply) for each key.
+
+        If a key lacks its quorum and this client may read single copies, the pair is that of RW.DUMPCOPY instead.
+        """
         replies = self._dump(b"RW.DUMP", keys, b"", waits_for_quorum=not self._takes_copies)
         dumps = [(b"RW.DUMP", reply) for reply in replies]
         failed = [at for at, reply in enumerate(replies) if isinstance(reply, QuorumNotReached)]
@@ -197,7 +221,10 @@ class BucketClient(Client):
         return self._ask([(command, key) for key in keys], waits_for_quorum=waits_for_quorum)
 
     def _entry(self, key: bytes, command: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
-        """None if a collection was deleted or replaced while its pages were read."""
+        """Builds the entry of a key from the first reply to its dump, and fetches any further pages of a collection.
+
+        Returns None if the collection was deleted or replaced while its pages were read.
+        """
         versions = []
         for type_name, value, expiry_ms, content_type, flags, *paging in dumped:
             version: Version | None = Version(
@@ -214,8 +241,12 @@ class BucketClient(Client):
     def _paged(
         self, key: bytes, kind: str, command: bytes, page: list[bytes], cursor: bytes = b"", expiries_ms: Any = ()
     ) -> Collector:
-        """Empty if the key has lost its type. A list or a stream that has changed meanwhile is read again at once, if it fits
-        into a reply: an element may have moved past the reader."""
+        """Collects a collection from its first `page`, and from the further pages that `cursor` leads to. The result is empty
+        if the key loses its type.
+
+        A list or a stream that has changed meanwhile is read again in one request, if it fits into a reply, because an
+        element may have moved past the reader.
+        """
         found = Collector(kind)
         first = b""
         has_changed = False
@@ -232,7 +263,9 @@ class BucketClient(Client):
         return self._scanned(key, kind) if may_have_moved and fits_one_record(found.members) else found
 
     def _scanned(self, key: bytes, kind: str) -> Collector:
-        """By the commands that every release has."""
+        """Collects a collection with commands that every release has, such as HSCAN or LRANGE. The result is empty if the key
+        has another type by now.
+        """
         found = Collector(kind)
         cursor = b""
         while cursor != b"0":
@@ -245,7 +278,12 @@ class BucketClient(Client):
         return found
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """As `Target.write`."""
+        """Replaces keys in the bucket. `changes` has pairs of the present and the wanted entry, and each key ends as one of
+        the two.
+
+        Returns the reason for each key that stays as it was. Unless `overwrites` is true, a key that a client has written
+        meanwhile stays, with the reason OVERTAKEN.
+        """
         temporaries = {
             new.key: temporary_name(new.key, self._key_bytes_max) for _, new in changes if self._needs_temporary(new)
         }
@@ -282,7 +320,11 @@ class BucketClient(Client):
         return replacement.by_temporary(new, expected, temporary) if temporary else replacement.at_once(new, expected)
 
     def _follow(self, plans: dict[bytes, Plan], copy_s: float) -> dict[bytes, RingwiseError]:
-        """Returns the errors that have ended plans. `copy_s`: how long nodes may need to copy the temporary keys."""
+        """Runs the plan of each key, which yields commands and gets their replies, side by side. Returns the error of each
+        key whose plan has failed.
+
+        `copy_s` is the extra time that nodes may need to copy the temporary keys into place.
+        """
         errors: dict[bytes, RingwiseError] = {}
         # One step for each key at a time, so that a command that is sent again cannot overtake the next one.
         steps = {key: next(plan) for key, plan in plans.items()}
@@ -306,11 +348,13 @@ class BucketClient(Client):
 
     @cached_property
     def _leftovers(self) -> list[bytes]:
-        """The temporary keys of other runs, which may have been interrupted."""
+        """Returns the temporary keys that other imports, which may have been interrupted, have left in the bucket."""
         return list(filter(is_temporary, chain.from_iterable(self._scan(b"MATCH", b"*%b*" % TEMPORARY))))
 
     def _delete_leftovers(self, temporaries: Iterable[bytes]) -> None:
-        """Those of the same keys, since a quota may have no room for both."""
+        """Deletes the temporary keys that other imports have left for the same keys as `temporaries`, since a quota may have
+        no room for both.
+        """
         if stems := set(map(stem_of, temporaries)):
             self._delete([key for key in self._leftovers if stem_of(key) in stems])
 
@@ -320,7 +364,11 @@ class BucketClient(Client):
                 self._room_due_s = time.monotonic() + RECOUNT_S
 
     def _level_of(self, words: Words) -> str | None:
-        """A temporary key is copied as it is read, so that read must see all its writes."""
+        """Returns the consistency level for a command, or None to send it without a level.
+
+        A command on a temporary key gets at least a strong level, because the read that copies the key into place must see
+        all its writes.
+        """
         if words[0] == b"RW.BUCKET":  # it takes no level
             return None
         if (
@@ -332,9 +380,10 @@ class BucketClient(Client):
         return "local_strong" if self._level.lower().startswith("local") else "strong"
 
     def _ask(self, requests: list[Words], *, waits_for_quorum: bool = True, extra_s: float = 0.0) -> list[Any]:
-        """The reply to each request, or its refusal. No harm stays if a request here is applied twice.
+        """Sends the requests, and returns for each its reply, or the error with which it was refused.
 
-        `extra_s`: for requests that take long.
+        After a transient error, a request is repeated for up to PATIENCE_S, and then TransferError is raised. So a request
+        must do no harm if it is applied twice. `extra_s` lengthens the timeout, for requests that take long.
         """
         prepared = [
             commands.request(words, self._level_of(words), True, lambda reply: reply, idempotent=True)
@@ -371,7 +420,9 @@ class BucketClient(Client):
         return f"{START_MEMBERS}; {EXPORT_ONE}"
 
     def _is_transient(self, outcome: object, waits_for_quorum: bool) -> bool:
-        """Whether this is an error that a later attempt may not meet. Raises errors that concern the whole bucket."""
+        """Returns whether an outcome is an error that a later attempt may not meet. Raises TransferError if the bucket is
+        gone or access is denied.
+        """
         if isinstance(outcome, NoSuchBucket | NotAuthenticated):
             self._checked(outcome)
         if isinstance(outcome, QuorumNotReached):
@@ -391,18 +442,21 @@ def _incarnation_in(description: Mapping[str, Any]) -> str:
 
 
 def _cause(error: object) -> str:
-    """A node's error without its advice, which is meant for applications."""
+    """Returns the text of a node's error without its advice to try again, which is meant for applications."""
     return str(error).partition("; try again")[0]
 
 
 def _was_written(old: Entry, new: Entry, present: Entry) -> bool:
-    """Some buckets keep only the newest sibling."""
+    """Returns whether `present`, a key as it is now, shows that its change from `old` to `new` was applied.
+
+    The newest sibling of `new` alone also counts, because some buckets keep only that sibling.
+    """
     found = present.fingerprint()
     return found.matches(new.fingerprint()) or (found != old.fingerprint() and found.matches(new.of_newest()))
 
 
 def _reason(error: RingwiseError) -> Unwritten:
-    """Why one key stays as it is. Others may have been written."""
+    """Turns the error of one key's write into the reason why that key stays as it was. Other keys may have been written."""
     if isinstance(error, ContextOvertaken):
         return OVERTAKEN
     return Unwritten(str(error).removeprefix("ERR ").replace("nothing was changed", "this key was not changed"))

@@ -14,7 +14,7 @@ from ringwise.runtime.settings import StartError
 PAGE_KEYS = 256  # a page takes a node or a Redis a few milliseconds
 
 Words: TypeAlias = tuple[bytes, ...]  # a command
-Rules: TypeAlias = dict[str, str | int]  # of a bucket, named as RW.BUCKET names them
+Rules: TypeAlias = dict[str, str | int]  # the rules of a bucket, named as RW.BUCKET names them
 
 
 class TransferError(StartError):
@@ -52,15 +52,15 @@ class Version(NamedTuple):
     expiry_ms: int = 0  # Unix time; 0: never
     content_type: str = ""
     flags: int = 0
-    field_expiries: Members = MappingProxyType({})  # of a hash: Unix times in milliseconds, as text
+    field_expiries: Members = MappingProxyType({})  # when fields of a hash expire: Unix milliseconds, as text
 
 
 class Entry(NamedTuple):
     key: bytes
     versions: Sequence[Version] = ()  # the visible one, then its older siblings; none if the key is absent
-    context: bytes = b""  # of a key in the cluster
+    context: bytes = b""  # the causal context, if the key was read from the cluster
     refusal: str = ""  # why the key cannot be imported; it has no versions then
-    sessions: bytes = b""  # of a counter in a backup: a context with the increments of RW.INCR that it includes
+    sessions: bytes = b""  # for a counter in a backup, a context with the increments of RW.INCR that it includes
 
     def fingerprint(self) -> Fingerprint:
         if not self.versions:
@@ -70,14 +70,14 @@ class Entry(NamedTuple):
         return Fingerprint(digest_of(kind, value, expiries, labels, siblings), expiry_ms)
 
     def of_newest(self) -> Fingerprint:
-        """Its fingerprint without older siblings."""
+        """Returns the fingerprint that the entry would have without its older siblings."""
         return Entry(self.key, self.versions[:1]).fingerprint()
 
     def size_bytes(self) -> int:
         return sum(sizes_of(version.value)[0] for version in self.versions)
 
     def memory_bytes(self) -> int:
-        """At most, about."""
+        """Returns a rough upper bound of the memory that the entry's values take, in bytes."""
         values = (version.value for version in self.versions)
         return self.size_bytes() + sum(MEMBER_BYTES * len(each) for each in values if not isinstance(each, bytes))
 
@@ -90,7 +90,9 @@ class Limits(NamedTuple):
     collection_bytes: int
 
     def checked(self, entry: Entry) -> Entry:
-        """The entry, or its refusal if it is over a limit."""
+        """Returns the entry if the cluster can take it. If it exceeds a limit or its key is empty, it returns an entry that
+        has only the key and a `refusal`.
+        """
         if not entry.key:
             return Entry(entry.key, refusal="the key is empty; rename it")
         longest = max((sizes_of(version.value)[1] for version in entry.versions), default=0)
@@ -104,40 +106,42 @@ class Limits(NamedTuple):
 
 
 class Source(Protocol):
-    """A Redis or a file. All methods raise TransferError."""
+    """What an import reads from: a Redis or a file. All methods raise TransferError if they fail."""
 
     def buckets(self) -> dict[str, Rules]:
-        """The buckets that the keys go to, by name or number."""
+        """Returns the buckets that the keys go to, by name or number, each with its rules."""
 
     def count(self) -> int:
-        """About how many keys all buckets have."""
+        """Returns about how many keys all buckets have together."""
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        """All keys that exist throughout the iteration. A key may come again in a later page."""
+        """Yields in pages all keys of a bucket that exist throughout the iteration. A key may come again in a later page."""
 
     def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
-        """An entry for each key. Large values are read only when the caller gets there."""
+        """Yields an entry for each key. A large value is read only when the iteration reaches it."""
 
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
-        """Those of the keys that do not exist."""
+        """Returns those of the keys that the source does not have."""
 
 
 class Target(Protocol):
-    """A bucket of the cluster, or its libraries of functions."""
+    """What an import writes to: a bucket of the cluster, or the cluster's libraries of functions."""
 
     label: str
     incarnation: str
 
     def pages(self) -> Iterator[list[bytes]]:
-        """All keys that exist throughout the iteration, each once."""
+        """Yields in pages all keys that exist throughout the iteration, each once."""
 
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
-        """An entry for each key, in order."""
+        """Yields an entry for each key, in order. The entry of a missing key has no versions."""
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """Takes pairs of a present and a wanted entry. Whatever happens, each key has one of the two afterwards.
+        """Replaces keys. `changes` has pairs of the present and the wanted entry. Whatever happens, each key ends as one of
+        the two.
 
-        Returns the reason for each key that stays. Unless it `overwrites`, that may be OVERTAKEN.
+        Returns the reason for each key that stays as it was. Unless `overwrites` is true, a key that a client has written
+        meanwhile may stay, with the reason OVERTAKEN.
         """
 
 
@@ -149,10 +153,13 @@ class Collector:
         self.members = MemberTable()
         self.field_expiries = MemberTable()
         self.stream = streams.StreamRows(self.members)
-        self._length = 0  # of a list
+        self._length = 0  # the number of elements so far, if it is a list
 
     def add(self, page: list[bytes], expiries_ms: Sequence[int] = ()) -> None:
-        """`page`: as in a reply of SSCAN, HSCAN, ZSCAN, LRANGE or RW.XDUMP. `expiries_ms`: of each field of a hash; 0: never."""
+        """Adds a page of members, in the form in which SSCAN, HSCAN, ZSCAN, LRANGE or RW.XDUMP reply with it.
+
+        For a hash, `expiries_ms` may have the expiry of each field, with 0 for never.
+        """
         if self.kind == "stream":
             if page:
                 self.stream.add(streams.value_of(page, bytes), bytes)
@@ -170,10 +177,10 @@ class Collector:
             )
 
     def version(self, expiry_ms: int) -> Version | None:
-        """None if it has no members."""
+        """Returns the collected members as a version that expires at `expiry_ms`, or None if there are no members."""
         return Version(self.kind, self.members, expiry_ms, field_expiries=self.field_expiries) if self.members else None
 
 
 def score_text(score: float) -> bytes:
-    """One spelling for equal scores, also for 0 and -0."""
+    """Returns a score as text. Equal scores get the same text, also 0 and -0."""
     return repr(score + 0.0).encode()

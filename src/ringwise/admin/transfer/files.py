@@ -1,4 +1,4 @@
-"""Tells the two kinds of file that an import reads apart, by their first bytes, and has advice for what is neither."""
+"""Opens the file of an import as an RDB file or as JSON Lines, by its first bytes, and has advice for what is neither."""
 
 from __future__ import annotations
 
@@ -21,7 +21,11 @@ _BACKUP_ADVICE = "for a backup of Ringwise, use 'ringwise restore'"
 
 
 def check_origin(origin: str) -> None:
-    """Raises TransferError for a directory or the URL of a file, and OSError. It quotes no URL, which may hold a secret."""
+    """Checks that the origin of an import is neither a directory nor the URL of a file, and raises TransferError with advice
+    if it is.
+
+    The error quotes no URL, which may hold a secret. Raises OSError if the path cannot be examined.
+    """
     scheme, is_url, _ = origin.lower().partition("://")
     if is_url and scheme in _DOWNLOADS:
         advice = f"download the file, or pipe it: {_DOWNLOADS[scheme]} | ringwise import -"
@@ -36,7 +40,11 @@ def check_origin(origin: str) -> None:
 
 @contextmanager
 def loaded(stream: IO[bytes], limits: Limits, listed_max: int | None, name: str = "") -> Iterator[LoadedFile]:
-    """Raises TransferError, OSError and sqlite3.Error."""
+    """Reads and checks a whole RDB or JSON Lines file, which may be compressed, and yields it as a source for the `with`
+    block.
+
+    Raises TransferError for bad input, and OSError or sqlite3.Error if the input or its temporary copy fails.
+    """
     source: LoadedFile
     try:
         with ExitStack() as stack:

@@ -21,7 +21,7 @@ from ringwise.admin.transfer.members import Members, Pair, in_order, in_pages
 
 # The expiry of a key in Redis is the sum of two replies, TIME and PTTL, so two reads of it may differ a little.
 EXPIRY_TOLERANCE_MS = 1000
-EXPIRIES_MAX = 65_536  # in a digest. When more fields have expired, the hash counts as changed
+EXPIRIES_MAX = 65_536  # the expiries that a digest lists; when more fields have expired, the hash counts as changed
 _HASH_BYTES, _FIELDS_AT = 16, 24
 _NO_FIELDS = bytes(_HASH_BYTES)
 _field = Struct(">QQ")
@@ -32,7 +32,11 @@ class Fingerprint(NamedTuple):
     expiry_ms: int
 
     def matches(self, other: Fingerprint) -> bool:
-        """What expires about now also matches its absence, because the two are read at different moments."""
+        """Returns whether two fingerprints stand for the same value, with expiries that differ by at most
+        EXPIRY_TOLERANCE_MS.
+
+        A key or field that expires about now also matches its absence, because the two sides are read at different moments.
+        """
         soon_ms = wall_ms() + EXPIRY_TOLERANCE_MS
         one = self._at(soon_ms)
         other = other._at(soon_ms)
@@ -41,7 +45,7 @@ class Fingerprint(NamedTuple):
         return ABSENT in (one, other) and 0 < one.expiry_ms + other.expiry_ms <= soon_ms
 
     def _at(self, moment_ms: int) -> Fingerprint:
-        """Without the fields that have expired by then."""
+        """Returns the fingerprint without the fields of a hash that have expired by `moment_ms`."""
         if len(self.digest) <= _HASH_BYTES:
             return self
         lasting = self.digest[:_HASH_BYTES]
@@ -56,7 +60,12 @@ ABSENT = Fingerprint(b"", 0)
 
 
 def digest_of(kind: str, value: bytes | Members, expiries: Members, labels: object, siblings: object) -> bytes:
-    """`expiries`: of some of the members."""
+    """Returns the digest of a value for its fingerprint. It also covers the type, the `labels` (content type and flags) and
+    the older `siblings`.
+
+    `expiries` has the expiry of each member that has one. Those members are hashed apart, so that they can be taken out when
+    they expire.
+    """
     digest = xxh3_128(_array_head(4) + encode(kind))
     if isinstance(value, bytes):
         digest.update(encode(value) + encode(labels) + encode(siblings))
@@ -83,7 +92,7 @@ def _of_expiring(members: Members, expiries: Members) -> bytes:
 
 
 def _array_head(count: int) -> bytes:
-    """In msgpack."""
+    """Returns the msgpack header of an array with `count` elements."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2) if count < 1 << 16 else b"\xdd" + count.to_bytes(4)

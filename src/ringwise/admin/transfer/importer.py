@@ -25,12 +25,12 @@ from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal, e
 
 T = TypeVar("T")
 
-BATCH_BYTES = 4 * 1024 * 1024  # of values that wait in memory, beside the last one
+BATCH_BYTES = 4 * 1024 * 1024  # the values that wait in memory may take so much, apart from the last one
 
 
 @dataclass
 class Findings:
-    """Counts keys, and keeps the first `listed_max` as (bucket, key, reason); None: all."""
+    """Counts keys for a report, and keeps the first `listed_max` of them as (bucket, key, reason). With None, it keeps all."""
 
     listed_max: int | None
     count: int = 0
@@ -43,7 +43,7 @@ class Findings:
 
 
 class Verdict(StrEnum):
-    EQUAL = auto()  # it was so already
+    EQUAL = auto()  # the cluster had this value already
     COPIED = auto()  # written or deleted
     OVERTAKEN = auto()  # it has changed or expired in the cluster between the read and the write
     DIFFERENT = auto()
@@ -52,13 +52,16 @@ class Verdict(StrEnum):
 
 
 class Outcome(NamedTuple):
-    entry: Entry  # of the source
+    entry: Entry  # the key as the source has it
     verdict: Verdict
     reason: str = ""
 
 
 class Importer:
-    """One run. `progress` gets the name of a phase, and how many more keys it has done."""
+    """One run of an import, which copies the keys of a source into the cluster and compares the two.
+
+    `progress` is called with the name of a phase, and with how many more keys are done.
+    """
 
     def __init__(
         self,
@@ -75,14 +78,14 @@ class Importer:
         self._limits = limits
         self._progress = progress
         self._replace = replace
-        self._refusals: dict[tuple[str, bytes], str] = {}  # of the cluster, by bucket and key
+        self._refusals: dict[tuple[str, bytes], str] = {}  # why the cluster has refused keys, by bucket and key
         self.written = self.deleted = self.equal = 0
         self.left_out = Findings(None)
         self.differing = Findings(listed_max)
         self.only_in_cluster = Findings(listed_max)
 
     def copy(self, target: Target) -> None:
-        """Brings one bucket up to date."""
+        """Brings a bucket up to date with the source, and remembers which keys the cluster has refused."""
         for outcomes in self.copy_all(target):
             for entry, verdict, reason in outcomes:
                 if verdict is Verdict.LEFT_OUT and not entry.refusal:
@@ -90,13 +93,16 @@ class Importer:
             self._progress("copying", len(outcomes))
 
     def copy_all(self, target: Target) -> Iterator[list[Outcome]]:
-        """As `copy_pages`, for all keys of the source and of the journal."""
+        """Brings all keys of a bucket up to date as the caller iterates, and yields the outcomes in batches.
+
+        It begins with the keys that the journal has and the source has lost, which may have to be deleted.
+        """
         deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
         yield from self.copy_pages(target, chain(deleted, self._source.pages(target.label)))
         self._journal.finish()
 
     def copy_pages(self, target: Target, pages: Iterable[list[bytes]]) -> Iterator[list[Outcome]]:
-        """Brings these keys up to date, as far as the caller iterates."""
+        """Brings the keys in `pages` up to date as the caller iterates, and yields their outcomes in batches."""
         self._journal.select(target.label, target.incarnation)
         for batch in self._batches(target.label, pages):
             outcomes = [Outcome(entry, Verdict.LEFT_OUT, entry.refusal) for entry in batch if entry.refusal]
@@ -137,7 +143,11 @@ class Importer:
     def _decide(
         self, key: bytes, present: Fingerprint, wanted: Fingerprint, last: Fingerprint
     ) -> tuple[bool, Fingerprint]:
-        """Whether to write the key, and what the journal says of it afterwards."""
+        """Returns whether to write or delete a key in the cluster, and the fingerprint that the journal is to have
+        afterwards.
+
+        `present` is the key in the cluster, `wanted` the key in the source, and `last` what the journal says of it now.
+        """
         if wanted == ABSENT:
             return self._release(key, present, last)
         if present != ABSENT and present.matches(wanted):
@@ -149,7 +159,13 @@ class Importer:
         return False, last
 
     def _release(self, key: bytes, present: Fingerprint, last: Fingerprint) -> tuple[bool, Fingerprint]:
-        """As `_decide`, for a key that the source does not have."""
+        """Decides on a key that the source does not have. Returns whether to delete it, and the fingerprint that the journal
+        is to have afterwards.
+
+        `present` is the key in the cluster, and `last` what the journal says of it now. Without `replace`, the key stays if a
+        client has changed it, or if another source has imported it too. The journal's notes on the other sources are updated
+        as needed.
+        """
         claims = self._journal.claims(key)
         holders = _holders(present, claims)
         if last == ABSENT or any(holder.is_newer for holder in holders):
@@ -182,13 +198,15 @@ class Importer:
             self._progress("comparing", 0)
 
     def not_imported(self, key: bytes) -> Outcome:
-        """Of a key in the cluster that neither the source nor its journal has."""
+        """Returns the outcome for a key that the cluster has, but neither this source nor its journal. It names any other
+        source that the key came from.
+        """
         claims = self._journal.claims(key)
         reason = f"it came from {claims[0].source}" if claims else "it stays"
         return Outcome(Entry(key), Verdict.ONLY_IN_CLUSTER, reason)
 
     def note(self, bucket: str, outcome: Outcome) -> None:
-        """Adds a key that is not equal to the findings."""
+        """Counts a key for the report as different, left out or only in the cluster, as its verdict says."""
         findings = {
             Verdict.DIFFERENT: self.differing,
             Verdict.LEFT_OUT: self.left_out,
@@ -197,12 +215,14 @@ class Importer:
         findings[outcome.verdict].add(bucket, outcome.entry.key, outcome.reason)
 
     def compare_absent(self, bucket: str) -> None:
-        """As `compare`, for a bucket that the cluster does not have."""
+        """Notes all importable keys of the source's bucket as different, because the cluster has no such bucket."""
         for entry in chain.from_iterable(self._comparable(bucket)):
             self.differing.add(bucket, entry.key, "the cluster has no such bucket; the next import creates it")
 
     def _comparable(self, bucket: str) -> Iterator[list[Entry]]:
-        """The entries of the source that the cluster should have. The others are noted as left out."""
+        """Yields in batches the entries of the source that the cluster should have. Entries that cannot be imported are noted
+        as left out.
+        """
         for batch in self._batches(bucket, self._source.pages(bucket)):
             for entry in batch:
                 if entry.refusal:
@@ -242,7 +262,9 @@ class Importer:
             yield from _bounded(map(checked, self._source.read(bucket, keys)), Entry.memory_bytes)
 
     def _pairs(self, target: Target, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
-        """(in the cluster, in the source) for each key that the cluster can have."""
+        """Reads the keys of a batch from the cluster, and returns pairs (entry in the cluster, entry in the source). Refused
+        entries are skipped.
+        """
         possible = [entry for entry in batch if not entry.refusal]
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
 
@@ -260,12 +282,16 @@ def _bounded(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[
 
 
 def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:
-    """The claims of the sources whose value the cluster has."""
+    """Returns the claims of those other sources whose imported value the key still has in the cluster, where its fingerprint
+    is `present`.
+    """
     return [claim for claim in claims if _is_ours(present, claim.fingerprint)]
 
 
 def _is_ours(present: Fingerprint, last: Fingerprint) -> bool:
-    """Whether a key in the cluster is as the import has left it."""
+    """Returns whether a key is still as an import has left it: whether `present`, its fingerprint in the cluster, fits the
+    journal's note `last`.
+    """
     return any(
         present == ABSENT if state in (ABSENT, RELEASED) else state == WRITING or present.matches(state)
         for state in states_in(last)

@@ -34,19 +34,23 @@ CREATE TABLE IF NOT EXISTS aliases (alias PRIMARY KEY, route);
 
 
 def either(before: Fingerprint, after: Fingerprint) -> Fingerprint:
-    """What the journal says of a key that is being written."""
+    """Returns the journal's note for a key that is being written. The note stands for both states, `before` and `after` the
+    write.
+    """
     return Fingerprint(_EITHER + msgpack.encode(sorted({*states_in(before), after})), 0)
 
 
 def states_in(noted: Fingerprint) -> list[Fingerprint]:
-    """Those in which the import may have left a key of which the journal says this."""
+    """Returns the fingerprints that a note of the journal stands for: several if the key was being written, and otherwise
+    just the note itself.
+    """
     if noted.digest.startswith(_EITHER):
         return msgpack.decode(noted.digest.removeprefix(_EITHER), type=list[Fingerprint])
     return [noted]
 
 
 class Claim(NamedTuple):
-    """That of another source on a key."""
+    """Says that another source had a key at its last import into the same bucket, and with which value."""
 
     source: str
     fingerprint: Fingerprint
@@ -54,9 +58,10 @@ class Claim(NamedTuple):
 
 
 class Journal:
-    """`route` is "SOURCE to CLUSTER", so that imports can share a file. Without a path, the journal is temporary.
+    """Remembers the fingerprint of each key that imports have written. Without a path, the journal is temporary.
 
-    All methods raise sqlite3.Error, also if another import has the file open.
+    `route` is "SOURCE to CLUSTER", so that several imports can share a file. All methods raise sqlite3.Error, also if another
+    import has the file open.
     """
 
     def __init__(self, path: Path | None = None, route: str = "") -> None:
@@ -73,7 +78,11 @@ class Journal:
         self._database.close()
 
     def recognize(self, ids: Iterable[str], members: Iterable[str]) -> None:
-        """Takes over the keys of earlier runs that saw one of these ids, or that imported one of these addresses alone."""
+        """Takes over the notes of earlier imports that read the same source under another name, such as before a failover.
+
+        An earlier import counts if it saw one of the source's `ids`, or if it read one of the addresses in `members` as a
+        single server.
+        """
         with self._database as database:
             known = dict(database.execute("SELECT alias, route FROM aliases"))
             aliases = [each + self._to_cluster for each in ids]
@@ -89,17 +98,21 @@ class Journal:
             database.executemany("REPLACE INTO aliases VALUES (?, ?)", [(alias, self._route) for alias in aliases])
 
     def all_keys(self, label: str) -> Iterator[bytes]:
-        """Those that earlier runs have left in any incarnation of a bucket."""
+        """Yields the keys that earlier runs of this import have left in a bucket, including those from before a flush of the
+        bucket.
+        """
         query = "SELECT key FROM keys WHERE bucket IN (SELECT +id FROM buckets WHERE route = ? AND label = ?)"
         return (key for (key,) in self._database.execute(query, (self._route, label)))
 
     def buckets(self) -> list[str]:
-        """The buckets in which earlier runs have left keys."""
+        """Returns the buckets in which earlier runs of this import have left keys."""
         query = "SELECT DISTINCT label FROM buckets WHERE route = ? AND EXISTS (SELECT 1 FROM keys WHERE bucket = id)"
         return [label for (label,) in self._database.execute(query, (self._route,))]
 
     def select(self, label: str, incarnation: str) -> None:
-        """Chooses the bucket of the calls that follow. After a FLUSHDB it has another incarnation, and so no keys here."""
+        """Chooses the bucket that the following calls work on. A flush gives a bucket another `incarnation`, for which the
+        journal has no keys yet.
+        """
         name = (self._route, label, incarnation)
         self._database.execute("INSERT OR IGNORE INTO buckets VALUES (NULL, ?, ?, ?)", name)
         query = "SELECT id FROM buckets WHERE route = ? AND label = ? AND incarnation = ?"
@@ -113,7 +126,9 @@ class Journal:
         ]
 
     def finish(self) -> None:
-        """Notes that all claims of this source on the bucket are up to date."""
+        """Notes that this source has been imported completely into the selected bucket, so its notes are now newer than those
+        of other sources.
+        """
         with self._database as database:
             database.execute("REPLACE INTO runs VALUES (NULL, ?)", (self._bucket,))
 
@@ -125,7 +140,9 @@ class Journal:
         return [claim for claim in claims if claim.fingerprint not in (ABSENT, RELEASED)]
 
     def hand_over(self, key: bytes, fingerprint: Fingerprint) -> None:
-        """Tells the other sources that claim a key how this one leaves it. The next `update` commits that."""
+        """Sets the notes that other sources have on a key to `fingerprint`, the state in which this source leaves the key.
+        The next `update` commits that.
+        """
         for bucket, _, _ in self._others:
             if self._get(bucket, key) not in (ABSENT, RELEASED):
                 self._put(bucket, key, fingerprint)
@@ -136,7 +153,9 @@ class Journal:
                 self._put(self._bucket, key, fingerprint)
 
     def pages(self) -> Iterator[list[bytes]]:
-        """All keys. The caller may update the journal between two pages."""
+        """Yields in pages the keys that the journal has for the selected bucket. The caller may update the journal between
+        two pages.
+        """
         query = "SELECT key FROM keys WHERE bucket = ? AND key > ? ORDER BY key LIMIT ?"
         keys = [b""]
         while keys := [key for (key,) in self._database.execute(query, (self._bucket, keys[-1], PAGE_KEYS))]:

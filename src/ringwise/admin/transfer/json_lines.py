@@ -42,7 +42,7 @@ from ringwise.wire.replies import json_value
 FORMAT = 1
 BEGIN = b'{"export":"begin","format":%d}\n' % FORMAT
 END = b'{"export":"end"}\n'
-BAD_LINES_MAX = 10  # that an error names
+BAD_LINES_MAX = 10  # an error names at most so many bad lines
 _SECONDS = range(10**9, 10**11)  # Unix times from 2001 on; as milliseconds, they are before 1974
 _NUMBERED = {str(number) for number in range(NUMBERED_BUCKETS)}
 _BAD_PARTS = f"""
@@ -59,7 +59,9 @@ WHERE (this.part > 1 OR this.more) AND problem IS NOT NULL ORDER BY this.rowid L
 
 
 class _Object(msgspec.Struct, forbid_unknown_fields=True):
-    """A misspelled field is an error, or a key could lose its expiry unnoticed."""
+    """The base of all JSON objects in the file. An unknown field is an error, or a misspelling could cost a key its expiry
+    unnoticed.
+    """
 
 
 class _Binary(_Object):
@@ -106,7 +108,7 @@ def bucket_line(bucket: str, rules: Rules) -> bytes:
 
 
 def key_lines(bucket: str, entry: Entry) -> Iterator[bytes]:
-    """The lines of a key that exists."""
+    """Yields the JSON lines for a key that exists: one line, or several numbered parts for a large collection."""
     visible, *siblings = entry.versions
     head = {"bucket": bucket, "key": json_value(entry.key), "type": visible.type}
     older = {"siblings": [_fields_of(sibling, []) for sibling in siblings]} if siblings else {}
@@ -121,7 +123,9 @@ def key_lines(bucket: str, entry: Entry) -> Iterator[bytes]:
 
 
 def _fields_of(version: Version, page: list[Pair]) -> dict[str, object]:
-    """`page`: the members for this line."""
+    """Returns the JSON fields of a version: its value, and any expiries, content type and flags. For a collection, the value
+    has only the members in `page`.
+    """
     value: object
     if isinstance(version.value, bytes):
         value = json_value(version.value)
@@ -145,7 +149,9 @@ def _fields_of(version: Version, page: list[Pair]) -> dict[str, object]:
 
 
 class FileSource:
-    """A `Source`. It keeps the lines in a temporary SQLite file, because a pipe can be read only once."""
+    """A file of JSON Lines as the `Source` of an import. It keeps the lines in a temporary SQLite file, because a pipe can be
+    read only once.
+    """
 
     def __init__(self, listed_max: int | None = None) -> None:
         self.expired = Findings(listed_max)
@@ -155,7 +161,7 @@ class FileSource:
             "CREATE TABLE lines (bucket, key, part, more, kind, number, line, PRIMARY KEY (bucket, key, part))"
         )
         self._buckets: dict[str, Rules] = {}
-        self._libraries: dict[bytes, bytes] = {}  # codes, by name
+        self._libraries: dict[bytes, bytes] = {}  # the code of each library, by name
         self._open_exports = 0
 
     def close(self) -> None:
@@ -230,7 +236,11 @@ class FileSource:
             self._times_in_seconds += expiry_ms in _SECONDS
 
     def _add_library(self, line: _LibraryLine) -> None:
-        """Exports of several buckets may have been joined, so a library may come again."""
+        """Remembers a library of functions. Raises ValueError if its code does not declare its name, or differs from an
+        earlier line's.
+
+        The same library may come again, because exports of several buckets may have been joined.
+        """
         name = line.library.encode()
         code = _bytes_of(line.code)
         if not re.match(rb"#!.* (?i:name)=%b\s" % re.escape(name), code):
@@ -239,7 +249,7 @@ class FileSource:
             raise ValueError("an earlier line has the same library, with other code")
 
     def libraries(self) -> list[tuple[bytes, bytes]]:
-        """Names and codes."""
+        """Returns the name and the code of each library of functions in the file."""
         return list(self._libraries.items())
 
     def _rules_of(self, bucket: str) -> Rules:
@@ -272,7 +282,10 @@ class FileSource:
 
 
 def _other_kind(head: list[bytes]) -> str | None:
-    """What an input is, if its first lines are no JSON Lines. The text follows "the input"."""
+    """Returns a message that says what the input is instead, if its first lines are not JSON Lines, and otherwise None.
+
+    The message continues the words "the input".
+    """
     if not head:  # as behind an export that could not begin
         return "is empty"
     if head[0][257:262] == b"ustar":
@@ -301,7 +314,11 @@ def _reason(error: Exception) -> str:
 
 
 def _entry_of(line: _KeyLine, later_parts: Iterable[_KeyLine] = ()) -> Entry:
-    """The entry without expired versions. If the newest one has expired, the key is absent (V6). Raises ValueError."""
+    """Builds the entry of a key from its line, and from the `later_parts` of a large collection. Raises ValueError for
+    invalid lines.
+
+    Expired siblings are left out. If the newest version has expired, the key is absent, so the entry has no versions (V6).
+    """
     if line.type != "string" and (line.content_type or line.flags):
         raise ValueError("only a string has a content type and flags")
     if line.type != "hash" and line.fields_expire_at_ms:
@@ -320,7 +337,10 @@ def _is_over(expiry_ms: int) -> bool:
 
 
 def _version_of(kind: str, fields: _Sibling, later_parts: Iterable[_KeyLine] = ()) -> Version | None:
-    """None for a hash whose fields have all expired."""
+    """Builds a version of the type `kind` from its JSON fields, and from the `later_parts` of a large collection.
+
+    Returns None for a hash whose fields have all expired. Raises ValueError if the value does not fit the type.
+    """
     expiry_ms = int(fields.expires_at_ms or 0)
     try:
         if kind in COLLECTIONS and isinstance(fields, _KeyLine):

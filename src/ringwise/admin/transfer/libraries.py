@@ -12,19 +12,23 @@ from typing import Any
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient, NodeError
 from ringwise.admin.transfer.entry import Entry, Limits, Rules, Unwritten, Version
 
-LABEL = "(libraries)"  # in the journal; no bucket can have this name
+LABEL = "(libraries)"  # their bucket in the journal; no real bucket can have this name
 LIMITS = Limits(maxsize, maxsize, maxsize)  # the cluster checks the size of all libraries together
 LIST = (b"FUNCTION", b"LIST", b"WITHCODE")
 
 
 def libraries_in(reply: Any) -> list[tuple[bytes, bytes]]:
-    """The name and code of each library in the reply to `LIST`, in either version of the protocol."""
+    """Returns the name and the code of each library in a reply to FUNCTION LIST WITHCODE, in RESP2 or RESP3."""
     maps = [each if isinstance(each, dict) else dict(zip(each[::2], each[1::2], strict=True)) for each in reply]
     return [(each[b"library_name"], each[b"library_code"]) for each in maps]
 
 
 class LibrarySource:
-    """A `Source`, made of names and codes. A name may repeat, since each primary of a Redis Cluster has its own libraries."""
+    """Libraries of functions as the `Source` of an import, made from their names and codes.
+
+    A name may repeat, since each primary of a Redis Cluster has its own libraries. If the codes differ, that library is
+    refused.
+    """
 
     def __init__(self, libraries: Iterable[tuple[bytes, bytes]]) -> None:
         self._entries: dict[bytes, Entry] = {}
@@ -51,7 +55,7 @@ class LibrarySource:
 
 
 class ClusterLibraries:
-    """A `Target`. All methods raise CallError."""
+    """The cluster's libraries of functions as the `Target` of an import. All methods raise CallError."""
 
     label = LABEL
     incarnation = ""
@@ -60,7 +64,7 @@ class ClusterLibraries:
         self._node = node
 
     def all(self) -> list[tuple[bytes, bytes]]:
-        """Names and codes."""
+        """Returns the name and the code of each library in the cluster."""
         return libraries_in(self._node.call(*LIST, timeout_s=DECISION_TIMEOUT_S))
 
     def pages(self) -> Iterator[list[bytes]]:
@@ -70,7 +74,12 @@ class ClusterLibraries:
         return LibrarySource(self.all() if keys else ()).read(LABEL, keys)
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """A function may have moved from one library to another. So refused ones are tried again while others succeed."""
+        """Loads, replaces or deletes libraries, given pairs of the present and the wanted entry. Returns the reason for each
+        that the cluster refuses.
+
+        Refused changes are tried again as long as others succeed, because a function may have moved from one library to
+        another.
+        """
         while True:
             refusals = {new.key: Unwritten(reason) for old, new in changes if (reason := self._write(old, new))}
             if len(refusals) == len(changes):
@@ -78,7 +87,9 @@ class ClusterLibraries:
             changes = [(old, new) for old, new in changes if new.key in refusals]
 
     def _write(self, old: Entry, new: Entry) -> str:
-        """Returns why the cluster refuses the change, or an empty text."""
+        """Loads or replaces a library, or deletes it if `new` has no versions. Returns why the cluster refuses that, or "" on
+        success.
+        """
         load = [b"LOAD", b"REPLACE"] if old.versions else [b"LOAD"]
         words: list[Any] = [*load, new.versions[0].value] if new.versions else [b"DELETE", new.key]
         try:

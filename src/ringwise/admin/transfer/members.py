@@ -17,23 +17,27 @@ from ringwise.runtime.settings import StartError
 Members: TypeAlias = Mapping[bytes, bytes]
 Pair: TypeAlias = tuple[bytes, bytes]
 
-MEMORY_BYTES_MAX = 8 * 1024 * 1024  # of a table, and of the cache of its file
-MEMBER_BYTES = 100  # of memory, beside a name and a value
-VERSION_BYTES_MIN = 30  # the same in a record
+MEMORY_BYTES_MAX = 8 * 1024 * 1024  # the limit for a table in memory, and for the cache of its file
+MEMBER_BYTES = 100  # the memory that a member takes, apart from its name and value
+VERSION_BYTES_MIN = 30  # the least bytes that a member takes in a record, apart from its name and value
 PAGE_MEMBERS = 500  # a page takes a node or a Redis a few milliseconds
-PAGE_BYTES = 256 * 1024  # beside its last member
+PAGE_BYTES = 256 * 1024  # the size of a page, apart from its last member
 
 
 class MemberTable(Mapping[bytes, bytes]):
-    """Sorted by name. Its file goes with it."""
+    """The members of one collection, sorted by name. When they outgrow MEMORY_BYTES_MAX, they move to a temporary file, which
+    is deleted with the table.
+    """
 
     def __init__(self) -> None:
-        self.added_bytes = 0  # of names and values, with those that came twice
+        self.added_bytes = 0  # the bytes of all added names and values, including those that came twice
         self._members: dict[bytes, bytes] = {}
         self._file: sqlite3.Connection | None = None
 
     def update(self, page: Members) -> None:
-        """Raises StartError if the disk is full."""
+        """Adds the members of a page, and replaces those with the same names. Raises StartError if the temporary file fails,
+        as on a full disk.
+        """
         self._members.update(page)
         self.added_bytes += sum(map(len, page)) + sum(map(len, page.values()))
         if self._file is None and self.added_bytes + MEMBER_BYTES * len(self._members) <= MEMORY_BYTES_MAX:
@@ -89,7 +93,9 @@ class MemberTable(Mapping[bytes, bytes]):
 
 
 def sizes_of(value: bytes | Members) -> tuple[int, int]:
-    """The bytes of all names and values, and of the longest one."""
+    """Returns the bytes of all names and values of a collection together, and the bytes of the longest one. For a string,
+    both are its length.
+    """
     if isinstance(value, MemberTable):
         return value.sizes()
     sizes = [len(value)] if isinstance(value, bytes) else list(map(len, chain(value, value.values())))
@@ -101,12 +107,18 @@ def in_order(members: Members) -> Iterable[Pair]:
 
 
 def by_hash(members: Members) -> Iterable[Pair]:
-    """Those of a large collection come in the order in which nodes store them, so a write of many changes few pages."""
+    """Returns the (name, value) pairs of a collection. Those of a large one come in the order of their hashes, in which nodes
+    store them.
+
+    So a write of many members changes few pages at the nodes.
+    """
     return members.by_hash() if isinstance(members, MemberTable) else members.items()
 
 
 def fits_one_record(members: Members) -> bool:
-    """Whether releases without pages may have taken such a collection."""
+    """Returns whether a collection is small enough for a single record, which is all that releases without paged collections
+    can take.
+    """
     return sizes_of(members)[0] + VERSION_BYTES_MIN * len(members) <= WHOLE_BYTES
 
 
@@ -125,5 +137,7 @@ def in_pages(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
 
 
 def next_count(count: int, size_bytes: int) -> int:
-    """How many members to ask for, after a page of this size."""
+    """Returns how many members to ask for in the next page, so that it has about PAGE_BYTES. The last page had `count`
+    members and `size_bytes` bytes.
+    """
     return max(1, min(PAGE_MEMBERS, PAGE_BYTES * count // (size_bytes + 1)))

@@ -46,7 +46,9 @@ def header_of(version: int) -> bytes:
 
 
 def version_in(header: bytes) -> int:
-    """Raises RdbError."""
+    """Returns the RDB version that the header of a file names. Raises RdbError if the header is damaged, or the version is
+    not supported.
+    """
     if not (found := re.fullmatch(rb"REDIS(\d{4})|VALKEY(\d{3})", header)):
         raise RdbError("its header is damaged or cut off")
     try:
@@ -58,7 +60,10 @@ def version_in(header: bytes) -> int:
 
 
 def verified_end(file: IO[bytes]) -> int:
-    """The position of the checksum. Raises RdbError unless that is right, which takes far less time than to decode the file."""
+    """Checks the end and the checksum of an RDB file, and returns the offset at which the checksum begins.
+
+    Raises RdbError if the file is cut off or damaged. This check takes far less time than decoding the file.
+    """
     end = file.seek(0, SEEK_END)
     file.seek(max(0, end - _MARK_BYTES))
     if re.fullmatch(rb"[0-9a-f]{%d}" % _MARK_BYTES, file.read()):

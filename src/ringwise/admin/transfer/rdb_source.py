@@ -41,7 +41,7 @@ _AOF_BASE = f"this is only the base of an append-only file, and lacks all writes
 
 
 class RdbSource:
-    """A `Source`. Database 3 goes to bucket 3, and database 16 to a bucket `db16`."""
+    """An RDB file as the `Source` of an import. Database 3 goes to bucket 3, and database 16 to a bucket `db16`."""
 
     def __init__(self, value_bytes_max: int, listed_max: int | None = None) -> None:
         self.expired = Findings(listed_max)
@@ -60,7 +60,11 @@ class RdbSource:
         self._file.close()
 
     def load(self, stream: IO[bytes], name: str = "") -> None:
-        """Reads and checks all of it. Raises TransferError, and what the stream raises."""
+        """Copies the RDB file from the stream to a temporary file, checks all of it, and notes where each key is. `name` is
+        the file's name.
+
+        Raises TransferError if the file is invalid, and passes on the errors of the stream.
+        """
         self._is_aof_base = name.endswith(".base.rdb")  # a snapshot that was made the base has no property that says so
         try:
             self._version = version_in(header := stream.read(HEADER_BYTES))
@@ -79,7 +83,7 @@ class RdbSource:
         return [_AOF_BASE] * self._is_aof_base + [f"{each} are not imported" for each in sorted(self._dropped)]
 
     def libraries(self) -> list[tuple[bytes, bytes]]:
-        """Names and codes."""
+        """Returns the name and the code of each library of functions in the file."""
         return self._libraries
 
     def buckets(self) -> dict[str, Rules]:
@@ -89,7 +93,7 @@ class RdbSource:
         return int(self._index.execute("SELECT count(*) FROM keys").fetchone()[0])
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        """In the order of the file."""
+        """Yields the keys of a bucket in pages, in the order of the file."""
         cursor = self._index.execute("SELECT key FROM keys NOT INDEXED WHERE bucket = ?", (bucket,))
         while rows := cursor.fetchmany(PAGE_KEYS):
             yield [key for (key,) in rows]

@@ -43,7 +43,10 @@ SERVERS = {  # each stands for the releases up to the next one
 
 
 def databases_of(buckets: Iterable[str], chosen: Mapping[str, int]) -> dict[str, int]:
-    """By bucket. Raises TransferError unless each has a database of its own: Redis refuses a file that has a key twice."""
+    """Returns the number of the Redis database for each bucket: the one in `chosen`, or else the number in the bucket's name.
+
+    Raises TransferError unless each bucket has a database of its own, because Redis refuses a file that has a key twice.
+    """
     taken: dict[int, str] = {}
     for bucket in buckets:
         advice = "choose one with --database BUCKET=NUMBER, or export only some buckets with --bucket"
@@ -56,7 +59,9 @@ def databases_of(buckets: Iterable[str], chosen: Mapping[str, int]) -> dict[str,
 
 
 class RdbWriter:
-    """`losses` gets what the file has no place for. All methods raise OSError."""
+    """Writes an RDB file that the given `server` can load. Whatever that format cannot hold is added to `losses`. All methods
+    raise OSError.
+    """
 
     def __init__(self, output: IO[bytes], server: str, databases: Mapping[str, int], losses: Findings) -> None:
         self._output = output

@@ -31,7 +31,10 @@ class Layout:
     ids: list[str] = field(default_factory=list)  # each of them identifies the source, whatever its addresses are
 
     def is_scannable(self) -> bool:
-        """Whether a scan of the primaries finds every key, as long as they stay as they are."""
+        """Returns whether a scan of the primaries in their order finds every key, as long as the layout stays as it is.
+
+        For that, each slot must have a primary, and no primary may both send and receive slots.
+        """
         slots = {slot for primary in self.primaries for slot in primary.slots}
         return len(slots) == SLOTS and not any(primary.outgoing and primary.incoming for primary in self.primaries)
 
@@ -45,7 +48,11 @@ class _ClusterNode(NamedTuple):
 
 
 def cluster_layout(seed: RedisServer, connect: Connect) -> Layout:
-    """Asks each primary for its own slots, because only the two ends of a move know of it. Raises TransferError."""
+    """Returns the layout of the Redis Cluster that `seed` belongs to. Raises TransferError if its nodes cannot be asked or
+    disagree.
+
+    Each primary is asked for its own slots, because only the two ends of a move know of it.
+    """
     nodes = [node for node in _cluster_nodes(seed) if not node.flags & {"handshake", "noaddr"}]
     primaries = []
     for node in nodes:
@@ -80,7 +87,10 @@ def _cluster_nodes(server: RedisServer) -> list[_ClusterNode]:
 
 
 def master_name(sentinel: RedisServer, wanted: str | None) -> str:
-    """The wanted master, or the only one. Raises TransferError."""
+    """Returns the name of the master to import: `wanted`, or if that is None, the only master that the Sentinel watches.
+
+    Raises TransferError if there is no such master.
+    """
     names = sorted(master["name"] for master in _instances(sentinel, "MASTERS"))
     if wanted in names or (wanted is None and len(names) == 1):
         return wanted or names[0]
@@ -89,7 +99,10 @@ def master_name(sentinel: RedisServer, wanted: str | None) -> str:
 
 
 def sentinel_layout(sentinel: RedisServer, connect: Connect, name: str) -> Layout:
-    """Raises TransferError."""
+    """Asks a Sentinel for the master with this name, and returns a layout with that master as its only primary.
+
+    Raises TransferError if the Sentinel does not watch that master, or names a server that is no master.
+    """
     address = sentinel.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", name.encode())
     if not address:
         raise Unavailable(f"the Sentinel at {sentinel.name} no longer watches {name}")

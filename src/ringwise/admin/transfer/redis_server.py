@@ -46,7 +46,10 @@ class Login(NamedTuple):
 
 
 class RedisServer:
-    """It never connects again, so the cursors that it returns stay valid. All methods raise TransferError."""
+    """A connection to one server of a source. It never reconnects, so the cursors that the server returns stay valid.
+
+    All methods raise TransferError.
+    """
 
     def __init__(self, address: Address, login: Login, kind: type[Connection] = Connection) -> None:
         self.address = address
@@ -72,14 +75,21 @@ class RedisServer:
         return _fields(self.call(b"INFO", *sections))
 
     def probe(self) -> None:
-        """Raises NotReady unless the server serves reads. PING would also fail while Redis cannot write to its disk."""
+        """Checks with DBSIZE that the server serves reads, and raises NotReady if it does not yet.
+
+        PING would not do, because it also fails while Redis cannot write to its disk.
+        """
         self.call(b"DBSIZE")
 
     def call(self, *words: bytes, bucket: str = "") -> Any:
         return self.checked(words, *self.exchange([words], bucket))
 
     def exchange(self, requests: list[Words], bucket: str = "") -> list[Any]:
-        """The replies, with errors among them. While a script keeps the server busy, all requests are repeated, for TIMEOUT_S."""
+        """Sends the requests, after selecting the database of `bucket` if one is named, and returns the replies, with error
+        replies among them.
+
+        While a script keeps the server busy, all requests are repeated, for up to TIMEOUT_S.
+        """
         if bucket and bucket != self._bucket:
             self.call(b"SELECT", bucket.removeprefix("db").encode())
             self._bucket = bucket
@@ -99,7 +109,11 @@ class RedisServer:
         return replies
 
     def continues(self, earlier: RedisServer) -> bool:
-        """Whether this is the same process, or a replica that ran beside it and has got its address, as in a hosted service."""
+        """Returns whether this server still has the data of the `earlier` connection to its address.
+
+        That holds for the same process, and for a replica that ran beside that process and has taken over its address, as in
+        a hosted service.
+        """
         if self.greeting.get("run_id") == earlier.greeting.get("run_id"):
             return True
         info = self.info()
@@ -107,7 +121,9 @@ class RedisServer:
         return ran_beside and info.get("master_replid2") == earlier.greeting.get("master_replid", "")
 
     def checked(self, words: Words, reply: Any) -> Any:
-        """The reply, unless it is an error."""
+        """Returns the reply to the command `words`. For an error reply, it raises NotReady if the cause is temporary, and
+        otherwise CommandRefused.
+        """
         if not isinstance(reply, hiredis.ReplyError):
             return reply
         text = str(reply).rstrip(".")
@@ -116,7 +132,9 @@ class RedisServer:
         raise NotReady(message) if text.startswith(_TRANSIENT) else CommandRefused(message, text.partition(" ")[0])
 
     def _log_in(self, login: Login) -> dict[str, str]:
-        """Returns the fields of INFO. A Sentinel may have the password of its master, another one, or none."""
+        """Authenticates, and returns the fields of the server's INFO. A Sentinel may have the password of its master, another
+        one, or none.
+        """
         auth = (b"AUTH", *(word.encode() for word in (login.username, login.password) if word))
         verdict = self.exchange([auth])[0] if login.password else None
         if str(verdict).startswith(_TRANSIENT):  # a server with too many clients says so only once

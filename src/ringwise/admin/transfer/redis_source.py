@@ -32,8 +32,9 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 
 REDIS_PORT = 6379
-FIRST_MEMBERS = 64  # of each collection in a page of keys. Their size decides how many are read next
-READS_MAX = 20  # of a key that has another type or expiry each time
+# The first read of a collection asks for so many members. Their size decides how many are read next.
+FIRST_MEMBERS = 64
+READS_MAX = 20  # so often a key is read again if it has another type or expiry each time
 EXPIRY_JITTER_MS = 100  # between two readings of the same expiry
 SILENCE_S_MAX = 15  # by default, a primary pings its replicas every 10 s, and they call a silent link up for 60 s
 _NO_FIELD = -2  # in the reply of HPEXPIRETIME
@@ -49,13 +50,13 @@ class Replication(NamedTuple):
 
 class _Reading(NamedTuple):
     server: RedisServer
-    kind: str  # of the key after the read; empty if the read has met another type
+    kind: str  # the key's type after the read; empty if the read has met another type
     expiry_ms: int | None  # 0: never. None if it has changed during the read, or the key has come or gone
     reply: Any
 
 
 class RedisSource:
-    """A `Source`. Database 3 goes to bucket 3, and database 16 to a bucket `db16`."""
+    """A running Redis as the `Source` of an import. Database 3 goes to bucket 3, and database 16 to a bucket `db16`."""
 
     def __init__(
         self,
@@ -81,17 +82,22 @@ class RedisSource:
         self.only_bucket = _bucket_of(parts.path[1:]) if parts.path[1:] else None
         self._limits = limits
         self._libraries_refusal = ""
-        self._with_field_expiries: set[str] = set()  # buckets
+        self._with_field_expiries: set[str] = set()  # the buckets in which some hash fields expire
         login = Login(access.options.get("username"), access.options.get("password"), sentinel_password, access.tls)
         self.router = RedisRouter((host, port), login, master)
 
     def greet(self) -> list[str]:
-        """Finds the servers, logs in, and returns the `warnings`. Raises TransferError."""
+        """Finds the servers, logs in, and returns warnings about data that the import may miss. Raises TransferError if that
+        fails.
+        """
         self.router.open()
         return self.warnings()
 
     def warnings(self, problem: str = "") -> list[str]:
-        """Names data that the import misses. A `problem` of the replication during the last reads counts even if it is over."""
+        """Returns warnings about data that the import may miss, such as the latest writes if the source is a stale replica.
+
+        `problem` is a problem of the replication that was seen during the last reads. It is reported even if it is over.
+        """
         warnings = []
         infos = self._infos()
         if problem := problem or self.replication().problem:
@@ -103,7 +109,11 @@ class RedisSource:
         return warnings
 
     def replication(self) -> Replication:
-        """Only a single server can be a replica, because the router finds the primaries of other sources."""
+        """Returns how long ago the source has heard from its primary, or what is wrong with that link. A source that is a
+        primary gets the defaults.
+
+        Only a single server can be a replica, because for other sources the router finds the primaries.
+        """
         for info in self.router.on_primaries(lambda primary: primary.server.info(b"replication")):
             if info.get("master_link_status") == "down":
                 return Replication(problem="this Redis is a replica that has lost its primary")
@@ -114,7 +124,10 @@ class RedisSource:
         return Replication()
 
     def libraries(self) -> list[tuple[bytes, bytes]] | None:
-        """The names and codes on all primaries. None if Redis is too old for functions, or the user may not list them."""
+        """Returns the name and the code of each library of functions on all primaries.
+
+        Returns None if Redis is too old for functions, or the user may not list them.
+        """
         try:
             replies = self.router.on_primaries(lambda primary: primary.server.call(*libraries.LIST))
         except CommandRefused as error:
@@ -146,7 +159,10 @@ class RedisSource:
         return {bucket for bucket, _ in lines}
 
     def stream_states(self, bucket: str, keys: list[bytes]) -> dict[bytes, bytes]:
-        """The `streams.state_digest` of each key. It lacks a stream if that or one of its groups has just gone."""
+        """Reads the state of each stream (its last id, counters and groups), and returns its digest by key.
+
+        A key is left out if the stream or one of its groups has just gone.
+        """
         found = {key: Collector("stream") for key in keys}
         readers = {key: streams.read_state(key, found[key].stream) for key in keys}
         reads = {key: next(reader) for key, reader in readers.items()}
@@ -187,7 +203,10 @@ class RedisSource:
         return _scan(key, kind, b"0", FIRST_MEMBERS) if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
 
     def _entry(self, bucket: str, key: bytes, kind: str, first: _Reading) -> Entry | None:
-        """The entry that begins with the answer to `_first_read`; None if the key has changed its type, expiry or server."""
+        """Builds the entry of a key of the type `kind` from the answer to its first read, and reads the rest of a collection.
+
+        Returns None if the key has changed its type, expiry or server meanwhile, so that it must be read again.
+        """
         _, kind_now, expiry_ms, reply = first
         if kind_now != kind or expiry_ms is None:
             return None
@@ -205,7 +224,11 @@ class RedisSource:
         return Entry(key, [version]) if is_read and (version := found.version(expiry_ms)) else None
 
     def _read_pages(self, bucket: str, key: bytes, first: _Reading, found: Collector) -> bool:
-        """False if the key has changed its type or its server."""
+        """Adds the page in `first` and all further pages of a collection to `found`. It stops early if the collection exceeds
+        the cluster's limit.
+
+        Returns False if the key has changed its type or its server meanwhile.
+        """
         kind = found.kind
         reply = first.reply
         cursor = b"0"
@@ -226,7 +249,11 @@ class RedisSource:
                 return False
 
     def _add_expiring(self, bucket: str, key: bytes, page: list[bytes], found: Collector) -> bool:
-        """A field that has gone since the page was read is left out, or it would stay for ever."""
+        """Asks for the expiries of a page of hash fields, and adds the fields with them to `found`. Returns False if the key
+        is no longer a hash.
+
+        A field that has gone since the page was read is left out, or it would stay for ever.
+        """
         read = b"HPEXPIRETIME", key, b"FIELDS", b"%d" % (len(page) // 2), *page[::2]
         ((_, kind, _, times),) = self._ask([read], bucket)
         if kind != "hash":
@@ -236,7 +263,10 @@ class RedisSource:
         return True
 
     def _read_stream(self, bucket: str, key: bytes, found: Collector) -> bool:
-        """False if the stream or one of its groups has gone meanwhile."""
+        """Reads a stream with its groups into `found`, and stops early if it exceeds the cluster's limit.
+
+        Returns False if the stream or one of its groups has gone meanwhile.
+        """
         reads = streams.read_from_redis(key, FIRST_MEMBERS, found.stream)
         reply = None
         while not self._is_too_large(found):
@@ -250,7 +280,9 @@ class RedisSource:
         return True
 
     def _is_too_large(self, found: Collector) -> bool:
-        """Then the key is refused, so the rest need not be read."""
+        """Returns whether the members read so far exceed the cluster's limit for a collection. Such a key is refused, so its
+        rest need not be read.
+        """
         limit = self._limits.collection_bytes
         return found.members.added_bytes > limit and sizes_of(found.members)[0] > limit
 
@@ -258,7 +290,7 @@ class RedisSource:
         return self.router.on_primaries(_loaded_info)
 
     def _keyspace(self, info: dict[str, str]) -> dict[str, str]:
-        """By bucket: the line of each database that is to be imported, such as `keys=3,expires=0`."""
+        """Returns, by bucket, the line that INFO has for each database that is to be imported, such as `keys=3,expires=0`."""
         lines = {_bucket_of(name[2:]): line for name, line in info.items() if re.fullmatch(r"db\d+", name)}
         return {bucket: line for bucket, line in lines.items() if self.only_bucket in (None, bucket)}
 
@@ -274,7 +306,10 @@ class RedisSource:
         return [(key, answer.replies[0].decode()) for key, answer in zip(keys, answers, strict=True)]
 
     def _ask(self, reads: list[Words], bucket: str) -> list[_Reading]:
-        """Other clients may come between the commands, so it asks for the expiry both before and after each read."""
+        """Sends commands that each read one key, and returns for each its reply, with the key's type and expiry.
+
+        Other clients may come between the commands, so it asks for the expiry both before and after each read.
+        """
         requests: list[tuple[bytes, list[Words]]] = []
         for read in reads:
             expiry = (b"TIME",), (b"PTTL", key := read[1])
@@ -295,19 +330,23 @@ def _reading_of(answer: Answer) -> _Reading:
 
 
 def _loaded_info(primary: Primary) -> dict[str, str]:
-    """Raises NotReady while the server loads its data, since INFO then lacks keys and whole databases."""
+    """Returns the INFO of a primary. Raises NotReady while the server loads its data, since INFO then lacks keys and whole
+    databases.
+    """
     if (info := primary.server.info()).get("loading") == "1":
         raise NotReady(f"Redis at {primary.server.name} is loading its data")
     return info
 
 
 def milliseconds_of(clock: Any) -> int:
-    """The Unix time in a reply of TIME."""
+    """Returns the Unix time in a reply of TIME, in milliseconds."""
     return int(clock[0]) * 1000 + int(clock[1]) // 1000
 
 
 def _scan(key: bytes, kind: str, cursor: bytes, count: int) -> Words:
-    """The cursor of a list is an index."""
+    """Returns the command that reads about `count` members of a collection from `cursor` on. For a list, the cursor is an
+    index.
+    """
     words = (b"%d" % (int(cursor) + count - 1),) if kind == "list" else (b"COUNT", b"%d" % count)
     return (COLLECTIONS[kind].scan, key, cursor, *words)
 

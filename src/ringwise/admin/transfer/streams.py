@@ -47,7 +47,7 @@ class GroupValue(msgspec.Struct, Generic[Text], forbid_unknown_fields=True):
 
 
 class StreamValue(msgspec.Struct, Generic[Text], forbid_unknown_fields=True):
-    """As the file of an export has it."""
+    """A stream, or a part of one, in the form that the file of an export has."""
 
     entries: list[tuple[_IdText, list[Text]]] = []
     last_id: _IdText = "0-0"
@@ -64,7 +64,10 @@ def _id_of(text: str) -> Id:
 
 
 class StreamRows:
-    """Makes the members of a stream from its parts. A group comes again in each part that has more of it."""
+    """Turns the parts of a stream into rows, the form in which nodes store it, and puts them into a table of members.
+
+    A consumer group may come again in each part that has more of its data.
+    """
 
     def __init__(self, members: MemberTable) -> None:
         self._members = members
@@ -72,7 +75,10 @@ class StreamRows:
         self._entries = 0
 
     def add(self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
-        """Raises ValueError."""
+        """Adds the entries, counters and groups of one part of the stream. `bytes_of` converts its names and values to bytes.
+
+        Raises ValueError if an id is invalid, or an entry lacks a value.
+        """
         values = []
         twins = Counter[Id]()
         head = self._head
@@ -103,13 +109,17 @@ class StreamRows:
 
 
 def with_groups(page: list[Pair], members: Members) -> set[bytes]:
-    """The values of some rows, and of the groups to which they belong."""
+    """Returns a page of a stream's rows, together with the rows of the consumer groups that they belong to. Each row is its
+    name and value joined.
+    """
     groups = rows.groups_of(name for name, _ in page)
     return {*(name + rest for name, rest in page), *(name + members[name] for name in groups)}
 
 
 def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamValue[Text]:
-    """Of the values of rows, in any order."""
+    """Builds a stream's entries, counters and groups from its stored rows, which may come in any order. `text` converts each
+    name and value.
+    """
     stream: StreamValue[Text] = StreamValue()
     groups: dict[bytes, GroupValue[Text]] = {}
     for value in (ordered := sorted(values)):
@@ -123,7 +133,7 @@ def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamVa
         elif value.startswith(rows.HEAD):
             last, stream.entries_added, deleted, _ = Head.of(value)
             stream.last_id, stream.max_deleted_id = text_of(last).decode(), text_of(deleted).decode()
-        elif (own := groups.get(value[rows.GROUP_HASH])) is None:  # a partition has left it of a destroyed group
+        elif (own := groups.get(value[rows.GROUP_HASH])) is None:  # a row of a destroyed group, left by a partition
             continue
         elif value.startswith(rows.CONSUMERS):
             own.consumers.append(text(rows.consumer_in(value).name))
@@ -135,7 +145,7 @@ def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamVa
 
 
 def state_digest(members: Members) -> bytes:
-    """Of the rows that `read_state` reads."""
+    """Returns a hash of a stream's state without its entries: its last id, counters, groups, consumers and pending entries."""
     digest = xxh3_128()
     for name, rest in in_order(members):
         if not name.startswith(ENTRIES):
@@ -148,13 +158,20 @@ def _named(flat: Sequence[Any]) -> dict[bytes, Any]:
 
 
 def _behind(text: str) -> bytes | None:
-    """Redis knows ranges that begin with `(` only since 6.2."""
+    """Returns the stream id that directly follows the id `text`, or None if there is none.
+
+    A range begins with this id, because Redis knows exclusive ranges, which begin with `(`, only since 6.2.
+    """
     following = rows.shifted(_id_of(text), 1)
     return following and text_of(following)
 
 
 def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
-    """Yields short reads, and gets their replies. The first one asks for `count` entries."""
+    """Reads a whole stream from a Redis into `stream`. It yields each command to send, and the caller sends the reply back
+    into the generator.
+
+    All reads are short. The first asks for `count` entries.
+    """
     start: bytes | None = b"-"
     while start:
         found = [(id_.decode(), fields) for id_, fields in (yield b"XRANGE", key, start, b"+", b"COUNT", b"%d" % count)]
@@ -165,7 +182,10 @@ def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tup
 
 
 def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
-    """As `read_from_redis`, for all but the entries: the last id, the counters and the groups."""
+    """Reads all of a stream but its entries into `stream`: the last id, the counters and the groups.
+
+    It yields each command to send to Redis, and the caller sends the reply back into the generator.
+    """
     info = _named((yield b"XINFO", b"STREAM", key))
     last = info[b"last-generated-id"].decode()
     deleted = info.get(b"max-deleted-entry-id", b"0-0").decode()

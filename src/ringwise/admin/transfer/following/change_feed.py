@@ -34,7 +34,7 @@ _OTHER_WAYS = (
 
 
 class ChangesLost(TransferError):
-    """Any key may have changed."""
+    """The feed has missed changes, so any key may have changed."""
 
 
 class Untracked(NamedTuple):
@@ -45,7 +45,11 @@ class Untracked(NamedTuple):
 
 
 class ChangeFeed:
-    """A thread reads it, so that the names do not pile up in Redis. All methods raise TransferError, which ends the feed."""
+    """Collects the names of the keys that change in a Redis. A thread keeps reading them, so that they do not pile up in
+    Redis.
+
+    All methods raise TransferError, which ends the feed.
+    """
 
     def __init__(self, router: RedisRouter) -> None:
         self._router = router
@@ -67,7 +71,7 @@ class ChangeFeed:
         self._connections.close()
 
     def take_keys(self) -> set[bytes]:
-        """Those that were named since the last call."""
+        """Returns the keys that Redis has named as changed since the last call."""
         with self._lock:
             if self._error is not None:
                 raise self._error
@@ -76,7 +80,11 @@ class ChangeFeed:
         return keys
 
     def synchronize(self) -> Untracked:
-        """Covers the time since the last call."""
+        """Fetches the names of all keys that have changed so far. Returns whether streams or libraries may have changed
+        unnamed since the last call.
+
+        Raises ChangesLost if the feed may have missed changes, such as after a failover or a flush.
+        """
         if self._primaries() != [server.address for server in self._servers]:
             raise ChangesLost("Redis has other primaries now")
         with self._lock:
@@ -120,7 +128,7 @@ class ChangeFeed:
 
 
 class _TrackingConnection(Connection):
-    """Sets the invalidations aside that come between the replies."""
+    """A connection that collects the keys of the invalidation messages that arrive between its replies."""
 
     def __init__(self, opened: socket) -> None:
         super().__init__(opened)
@@ -141,7 +149,7 @@ class _TrackingConnection(Connection):
 
 
 def _start_tracking(server: RedisServer) -> dict[str, int]:
-    """Returns the calls of each command so far."""
+    """Turns on CLIENT TRACKING for all keys of a server, and returns how often the server has run each command so far."""
     try:
         server.call(b"HELLO", b"3")
         server.call(b"CLIENT", b"TRACKING", b"ON", b"BCAST")

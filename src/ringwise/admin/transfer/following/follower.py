@@ -26,7 +26,7 @@ from ringwise.admin.transfer.redis_router import PATIENCE_S
 from ringwise.admin.transfer.redis_server import PAUSE_S, NotReady, Unavailable
 from ringwise.admin.transfer.redis_source import RedisSource
 
-QUIET_S = 1.0  # without a change, until nothing is left: a gap between two writes should not count
+QUIET_S = 1.0  # so long without a change counts as caught up; a mere gap between two writes should not
 STALE_S = 3.0  # an older round says nothing about the present
 STILL_WRITTEN = "it has just changed in Redis; stop all writers, and import again"
 
@@ -35,18 +35,20 @@ class Status(NamedTuple):
     behind_s: float | None  # the age of the oldest write that may be missing; None while all keys are compared
     is_caught_up: bool
     compared: int
-    total: int  # about
+    total: int  # about how many keys the source has
     waiting: int
     different: int  # keys and libraries
     left_out: int
     source_problem: str = ""  # why the source may lack writes of its primary
-    refusal: str = ""  # of Redis, whose end the follower waits for
+    refusal: str = ""  # the error with which Redis refuses to serve, while the follower waits for it
 
 
 class Follower:
-    """Its methods raise TransferError and sqlite3.Error. Other threads may ask for the `status`.
+    """Keeps copying the keys that change in a Redis into the cluster. Other threads may ask for its `status`.
 
-    `all_buckets` names the buckets of a full comparison, and `import_libraries` returns a finished run, as `of_libraries` is.
+    `all_buckets` returns the buckets for a comparison of all keys. `import_libraries` imports the libraries of functions, and
+    returns its finished importer; `of_libraries` is the latest such importer. The methods raise TransferError and
+    sqlite3.Error.
     """
 
     def __init__(
@@ -103,7 +105,11 @@ class Follower:
         )
 
     def catch_up(self) -> None:
-        """Copies all that was written before this call. It waits for a Redis that is not ready, however long that takes."""
+        """Copies everything that was written to Redis before this call. It waits for a Redis that is not ready, however long
+        that takes.
+
+        If the feed of changes has broken, all keys are compared again.
+        """
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -125,7 +131,10 @@ class Follower:
                 time.sleep(PAUSE_S)
 
     def finish(self) -> None:
-        """Catches up, and gives the importer its findings. A key that changes even after that counts as different."""
+        """Catches up for the last time, and gives the importer the keys that are not equal, for its report.
+
+        A key that still changes in Redis after a quiet period counts as different.
+        """
         self.catch_up()
         time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
         self._is_last_round = True
@@ -187,7 +196,9 @@ class Follower:
             self._keys.enqueue(key for key, state in copied.items() if present.get(key) != state)
 
     def _copy(self, feed: ChangeFeed, keys: list[bytes]) -> None:
-        """In all databases, because the feed does not tell in which one a key has changed."""
+        """Copies these changed keys in every database of Redis, because the feed does not tell in which database a key has
+        changed.
+        """
         self._open(self._source.survey())
         for bucket, target in self._targets.items():
             unknown = self._unknown(target, keys)
@@ -197,7 +208,9 @@ class Follower:
                 self._record(feed, target, outcomes)
 
     def _never_copied(self, target: BucketClient, keys: list[bytes]) -> list[Outcome]:
-        """Of keys that Redis has deleted before they could be imported."""
+        """Returns the outcomes of keys that Redis has deleted before they could be imported: only in the cluster if they
+        exist there, and otherwise equal.
+        """
         possible = [key for key in keys if not self._cluster.limits.checked(Entry(key)).refusal]
         present = {entry.key for entry in target.read(possible) if entry.versions}
         return [
@@ -205,12 +218,15 @@ class Follower:
         ]
 
     def _unknown(self, target: BucketClient, keys: list[bytes]) -> set[bytes]:
-        """Those that neither the journal nor the source has in this bucket."""
+        """Returns those of the keys that neither the journal nor the source has in the target's bucket."""
         self._journal.select(target.label, target.incarnation)
         return set(self._source.missing(target.label, [key for key in keys if self._journal.get(key) == ABSENT]))
 
     def _record(self, feed: ChangeFeed, target: BucketClient, outcomes: Iterable[Outcome]) -> None:
-        """Also empties the feed, which keeps its keys in memory."""
+        """Notes the outcomes of a copy in the table of keys, and queues a key again if a client's write overtook its copy.
+
+        It also moves the changed keys from the feed into the queue, because the feed keeps its keys in memory.
+        """
         for entry, verdict, reason in outcomes:
             if verdict in (Verdict.COPIED, Verdict.OVERTAKEN):
                 self._changed_s = time.monotonic()

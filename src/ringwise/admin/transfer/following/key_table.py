@@ -19,7 +19,10 @@ CREATE INDEX findings ON verdicts (bucket, key, verdict, reason) WHERE verdict !
 
 
 class KeyTable:
-    """All methods raise sqlite3.Error. Other threads may read the counts."""
+    """The queue of keys that a follower has to copy, and the verdict on each key that it has handled.
+
+    All methods raise sqlite3.Error. Other threads may read the counts.
+    """
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
@@ -31,18 +34,21 @@ class KeyTable:
         self._database.close()
 
     def enqueue(self, keys: Iterable[bytes]) -> None:
-        """A key that waits already keeps its place."""
+        """Appends the keys to the queue. A key that is waiting already keeps its position."""
         self.waiting += self._database.executemany("INSERT OR IGNORE INTO waiting (key) VALUES (?)", zip(keys)).rowcount
 
     def dequeue(self, count: int) -> list[bytes]:
-        """Those that have waited longest. There must be some."""
+        """Removes up to `count` keys that have waited longest, and returns them. The queue must not be empty."""
         rows = self._database.execute("SELECT number, key FROM waiting ORDER BY number LIMIT ?", (count,)).fetchall()
         self._database.execute("DELETE FROM waiting WHERE number <= ?", (rows[-1][0],))
         self.waiting -= len(rows)
         return [key for _, key in rows]
 
     def record(self, bucket: str, outcome: Outcome) -> None:
-        """A key that was copied counts as equal, and one that neither side has is forgotten."""
+        """Stores the verdict on a key in the place of any earlier one, and updates `counts`.
+
+        A key that was copied counts as equal, an overtaken one as different, and a key that neither side has is forgotten.
+        """
         entry, verdict, reason = outcome
         if earlier := self.verdict(bucket, entry.key):
             self._database.execute("DELETE FROM verdicts WHERE bucket = ? AND key = ?", (bucket, entry.key))
@@ -59,13 +65,15 @@ class KeyTable:
         return Verdict(row[0]) if row else None
 
     def findings(self) -> Iterator[tuple[str, Outcome]]:
-        """The keys that are not equal, each behind its bucket."""
+        """Yields the bucket and the outcome of each key that is not equal on both sides."""
         query = "SELECT bucket, key, verdict, reason FROM verdicts INDEXED BY findings WHERE verdict != 'equal'"
         for bucket, key, verdict, reason in self._database.execute(query):
             yield bucket, Outcome(Entry(key), Verdict(verdict), reason)
 
     def stream_states(self, bucket: str) -> Iterator[dict[bytes, bytes]]:
-        """Pages of streams, each with the `streams.state_digest` that it had when it was copied."""
+        """Yields the streams of a bucket in pages. A page maps each key to the `streams.state_digest` that the stream had
+        when it was copied.
+        """
         query = (
             "SELECT key, stream_state FROM verdicts INDEXED BY streams WHERE bucket = ? AND stream_state IS NOT NULL"
         )
