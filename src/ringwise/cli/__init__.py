@@ -58,7 +58,7 @@ def cli() -> None:
 
 
 def main() -> None:
-    """The console script."""
+    """Runs the `ringwise` command, prints an error as one line on stderr, and exits with the command's exit code."""
     gc.set_threshold(50_000)  # imports make many objects and little garbage
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":  # the locale may lack a character
         sys.stdout.reconfigure(errors="backslashreplace")
@@ -86,7 +86,10 @@ def _fail(message: str, code: int) -> NoReturn:
 
 
 def _misuse(error: click.UsageError) -> str:
-    """What was wrong, named as the user has written it, and where to read how it is right."""
+    """Returns the message for a usage error, which ends with the --help command to read.
+
+    A bad value from an environment variable or from the file of --config is named as the user has written it there.
+    """
     if isinstance(error, click.BadParameter) and error.ctx is not None and error.param is not None:
         source = error.ctx.get_parameter_source(error.param.name or "")
         if source is click.core.ParameterSource.ENVIRONMENT:

@@ -26,9 +26,11 @@ def is_archive(source: Path | str) -> bool:
 
 @contextmanager
 def unpacked(source: Path | str, *, partial: bool = False) -> Iterator[Path]:
-    """The directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException.
+    """Yields a directory with the backup: `source` itself if it is a directory, or else a temporary one with the unpacked
+    archive.
 
-    `partial`: at a URL, the newest backup is taken even if it lacks some members.
+    With `partial`, the newest backup at a URL is taken even if it lacks some members. Raises BackupUnusable or ClickException
+    if the backup cannot be unpacked.
     """
     if isinstance(source, Path) and not is_archive(source):
         yield source

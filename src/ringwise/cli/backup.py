@@ -162,14 +162,20 @@ def _is_at(node: NodeClient, member: Member, document: Document) -> bool:
 
 
 def _state_of(document: Document, name: str, results: Results, failures: dict[Member, str], partial: bool) -> State:
-    """Raises ClickException if the backup must not count."""
+    """Returns whether a backup is complete or partial, given the members that were saved (`results`) and those that failed.
+
+    Raises ClickException if a member has failed without --partial, or if all have failed.
+    """
     if failures and not (partial and results):
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     return partial_state(document, {member.id for member in results}) if failures else State.COMPLETE
 
 
 def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float) -> None:
-    """They report the age of the last good backup. Members of 0.7.0 do not know this request."""
+    """Tells the members that a good backup was saved, which began `age_s` seconds ago, so that they can report its age.
+
+    A failure is only a warning. Members of 0.7.0 do not know this request, which is no failure.
+    """
     failures: dict[Member, str] = {}
     kind = "COMPLETE" if state == State.COMPLETE else "PARTIAL"
     ask_all(clients, failures, "RW.BACKUP", "SAVED", kind, str(int(1000 * age_s)))
@@ -178,7 +184,7 @@ def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float)
 
 
 def _prune(target: Path | S3Backups | BinaryIO, document: Document, newest: str, keep: Keep) -> list[str]:
-    """Returns the names of the backups that it has removed."""
+    """Removes the older backups that `keep` does not retain, and returns their names. Raises ClickException if that fails."""
     try:
         if isinstance(target, Path):
             return prune(target, document, newest, keep, warn)
@@ -189,7 +195,11 @@ def _prune(target: Path | S3Backups | BinaryIO, document: Document, newest: str,
 
 
 def _make_directory(directory: Path, is_needed: bool) -> None:
-    """Without --download it is for nodes on this machine, and a node that lacks it says so."""
+    """Creates the directory of the backups on this machine.
+
+    If `is_needed`, as with --download, it also checks the directory, and raises ClickException for any error. Otherwise
+    errors are ignored, because only nodes on this machine need the directory, and they report its lack themselves.
+    """
     try:
         directory.mkdir(parents=is_needed, exist_ok=True)
         if is_needed:
@@ -207,7 +217,12 @@ def _make_snapshots(
     name: str,
     *words: str,
 ) -> Results:
-    """Steps on groups are paused until each snapshot has its last write (R12)."""
+    """Has each member make a snapshot with RW.BACKUP `action`, waits for all, and returns the results of those that
+    succeeded.
+
+    The others are added to `failures`. Agreed steps on groups of keys, such as transactions, are paused until each snapshot
+    has its last write (R12).
+    """
     can_pause = document.allows(Format.AGREED_STEPS)
     pausing = {member: each for member, each in clients.items() if can_pause and member not in failures}
     too_late: dict[Member, str] = {}
@@ -241,7 +256,9 @@ def _upload_archive(
     target: S3Backups,
     partial: bool,
 ) -> tuple[Results, str]:
-    """Also returns the key of the archive."""
+    """Streams the members' staged snapshots to S3 as one archive. Returns the result of each member, and the S3 key of the
+    archive.
+    """
     state = partial_state(document, {member.id for member in staged}) if failures else State.COMPLETE
     key, upload = target.upload_archive(name, state, wall_ms(), sum(each["bytes"] for each in staged.values()))
     with upload as stream:
@@ -259,7 +276,9 @@ def _upload_new_files(
     target: S3Backups,
     partial: bool,
 ) -> tuple[Results, str]:
-    """Also returns the key of the summary."""
+    """Uploads those files of the members' staged snapshots that S3 lacks. Returns the result of each member, and the S3 key
+    of the backup's summary.
+    """
     ended_ms = wall_ms()
     names = {member: snapshot_name(member.name, member.id) for member in staged}
     try:
@@ -279,7 +298,10 @@ def _files_of(staged: dict[str, Any]) -> list[SnapshotFile]:
 
 
 def _discard(clients: dict[Member, NodeClient], name: str) -> None:
-    """Where this fails, the node does it later, or the next backup does."""
+    """Tells the members to delete their staged or unfinished snapshots of this backup.
+
+    Failures are ignored, because the node or the next backup deletes them later.
+    """
     run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)
 
 
@@ -331,7 +353,9 @@ def _download_member(
 
 
 def risk_text(document: Document, present: Collection[NodeId]) -> str:
-    """What a backup may lack that has the snapshots of only these members."""
+    """Returns a sentence that says which keys or writes a backup may lack if it has only the snapshots of the members in
+    `present`.
+    """
     if slots := slots_at_risk(document, present):
         return f"The other snapshots may lack keys, or acknowledged writes, in {slots:,} slots"
     return "The other snapshots have every write that a majority of its owners acknowledged"

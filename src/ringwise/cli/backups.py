@@ -47,7 +47,10 @@ def backups(source: Path | str, as_json: bool) -> None:
 
 
 def catalog_at(source: Path | str) -> list[SavedBackup]:
-    """Returns the backups of a directory or a prefix. Raises ClickException and StoreError."""
+    """Returns the backups in a directory or under an s3:// prefix.
+
+    Raises ClickException if `source` names a single backup or cannot be read, and StoreError if S3 fails.
+    """
     if isinstance(source, str):
         if not (stored := S3Backups(source, warn)).only:
             return stored.catalog()
@@ -60,7 +63,10 @@ def catalog_at(source: Path | str) -> list[SavedBackup]:
 
 
 def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | str:
-    """Returns the place of the last backup that ended before this moment, and says which it is. Raises ClickException."""
+    """Returns the path or URL of the last backup that ended before `moment`, and prints which backup it has chosen.
+
+    Raises ClickException if there is none, or if that backup is not complete and `partial` is false.
+    """
     click.echo(f"--before means {full_text(moment)}", err=True)
     catalog = catalog_at(source)
     _warn_of_dates(catalog)
@@ -84,12 +90,15 @@ def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | s
 
 
 def has_ended(backup: SavedBackup, before: datetime | None) -> bool:
-    """Returns whether it is finished, and ended before that moment if there is one."""
+    """Returns whether a backup is finished and, if `before` is given, ended before that time."""
     return backup.ended_ms > 0 and (before is None or backup.ended_ms < 1000 * before.timestamp())
 
 
 def _warn_of_dates(catalog: list[SavedBackup]) -> None:
-    """The name of a backup comes from the clock of the command, and its end may come from those of the nodes."""
+    """Prints a warning for each backup whose name or end lies in the future.
+
+    Both are checked, because the name comes from the clock of the command, and the end may come from the clocks of the nodes.
+    """
     for warning in future_warnings(each.name for each in catalog):
         warn(warning)
     for each in catalog:

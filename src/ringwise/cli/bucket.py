@@ -28,7 +28,7 @@ def bucket() -> None:
 
 
 def _rules(command: F) -> F:
-    """The options for the rules of a bucket."""
+    """Adds the options for the rules of a bucket, such as --n and --ttl, to a command."""
     for option in (
         click.option(
             "--log",
@@ -105,7 +105,10 @@ def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
 
 
 def _is_unused(bucket: dict[str, Any]) -> bool:
-    """The numbers from 1 to 15 are always there; those that nobody has used or changed would only fill the screen."""
+    """Returns whether a bucket is one of the numbers 1 to 15, and has neither keys nor changed rules.
+
+    These buckets always exist, and would only fill the screen.
+    """
     has_rules = bucket.keys() & {"conditions", "atomic", "quota_mb"} or UNCHANGED.items() - bucket.items()
     return bucket["number"] in range(1, 16) and not (has_rules or bucket.get("keys"))
 

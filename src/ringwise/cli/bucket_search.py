@@ -36,7 +36,11 @@ _UNREADABLE = StorageError, PageUnreadable, TopologyTooNew, OSError, StoreError
 
 
 def warn_if_empty(backup: Backup, bucket: str, source: Path | str, before: datetime | None) -> None:
-    """Names another backup of the source, if this one has no key in the bucket. A failure of the search is only a warning."""
+    """Prints a warning if `backup` has no key in the bucket. The warning names the newest other backup at `source` that has
+    some.
+
+    Only backups that ended before `before` count. An archive is not checked, and a failure of the search is only a warning.
+    """
     if isinstance(source, Path) and is_archive(source):
         return
     try:
@@ -90,7 +94,10 @@ def _opened(saved: SavedBackup, stored: S3Backups | None, *, only_manifests: boo
 
 
 def _may_have_records(backup: Backup, bucket: str) -> bool:
-    """The manifests of 0.5.0 and earlier have no table of contents."""
+    """Returns whether a backup may have records of the bucket, judged by its manifests alone.
+
+    The manifests of 0.5.0 and earlier have no table of contents, so any of their buckets may have records.
+    """
     if (rules := find(backup.document, bucket)) is None:
         return False
     prefix = Bucket(rules).prefix

@@ -73,11 +73,14 @@ def password() -> None:
 
 
 def _typed() -> str:
-    """Twice, because a hash shows no typing error."""
+    """Asks for a password on the terminal, and returns it. It asks twice, because a hash shows no typing error."""
     return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
 
 
 def _first_line() -> str:
-    """The writer may keep the pipe open. In UTF-16, half of the line's end is behind its first byte."""
+    """Returns the first line of stdin as text, without waiting for more, since the writer may keep the pipe open.
+
+    Input in UTF-16 is read to its end, because half of its line end follows the byte at which `readline` stops.
+    """
     line = sys.stdin.buffer.readline()
     return text_of(line + sys.stdin.buffer.read() if b"\0" in line else line).partition("\n")[0]

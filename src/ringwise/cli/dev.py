@@ -42,7 +42,7 @@ LATENCY_MS = click.FloatRange(0, 300)
 
 
 def _options_of_nodes() -> list[click.Option]:
-    """Every other option of `ringwise serve`."""
+    """Returns copies of the options of `ringwise serve` that `ringwise dev` passes on to all its nodes."""
     options = []
     for option in serve.params:
         if isinstance(option, click.Option) and option.name not in _OF_ONE_NODE:
@@ -120,7 +120,9 @@ dev.params[5:5] = _OF_NODES
 
 
 def _subcommand(name: str, text: str, *parameters: Callable[[Any], Any]) -> None:
-    """Adds one that sends its values to the supervisor, and prints the answer; as JSON, with the state of all nodes."""
+    """Adds a subcommand to `ringwise dev`, with `text` as its help. The subcommand sends its arguments to the running
+    supervisor, and prints the answer.
+    """
 
     def send(ctx: click.Context, /, data_dir: Path | None, as_json: bool, node: int | None = None, **more: Any) -> None:
         outer = ctx.parent.params if ctx.parent is not None else {}  # options may also stand before the name
@@ -182,7 +184,10 @@ class _Shell:
 
 
 def _partition(layout: Layout, running: list[tuple[NodeLayout, int]]) -> list[tuple[str, str]]:
-    """Commands that make a conflict, and show it. The default directory and port need no options."""
+    """Returns pairs (command line, remark) for the welcome text, which show how to cut a node off, heal it and inspect a key.
+
+    The list is empty if fewer than two nodes run.
+    """
     if len(running) < 2:
         return []
     cut = running[-1][0]
@@ -204,7 +209,7 @@ def _print_text_as_json(text: str) -> None:
 
 
 def _print_json_line(value: object) -> None:
-    """One line for each value, since a cluster that runs has more to say later."""
+    """Prints a value as one line of JSON, so that a program can read each message while the cluster keeps running."""
     click.echo(msgspec.json.encode(value).decode())
 
 

@@ -16,7 +16,7 @@ from ringwise.cli.output import escaped_json
 
 
 class LinesWriter:
-    """Writes JSON Lines, by the methods of `RdbWriter`."""
+    """Writes an export as JSON Lines. It has the same methods as `RdbWriter`."""
 
     def __init__(self, output: IO[bytes]) -> None:
         self._output = output
@@ -51,7 +51,10 @@ def chosen_databases(_context: click.Context, _option: click.Parameter, texts: I
 
 
 def databases_for(cluster: Cluster, buckets: Iterable[str], chosen: dict[str, int]) -> dict[str, int]:
-    """Of those buckets that have keys. Raises TransferError."""
+    """Returns the number of the Redis database for each of the buckets that has keys. `chosen` has the numbers of --database.
+
+    Raises UsageError if `chosen` names an unknown bucket, and TransferError if a bucket gets no database of its own.
+    """
 
     def has_keys(bucket: str) -> bool:
         with cluster.open(bucket, exports=True) as client:

@@ -13,7 +13,9 @@ from ringwise.core.rebalancing.healing import DELAY_S_MAX
 
 
 def delay_s_of(text: str) -> int:
-    """Returns 0 for "off". Raises click.BadParameter."""
+    """Parses the delay of healing, such as "30m", and returns it in seconds, or 0 for "off". Raises click.BadParameter if it
+    is invalid.
+    """
     if text.strip().lower() == "off":
         return 0
     try:

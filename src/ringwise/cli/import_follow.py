@@ -12,13 +12,14 @@ from ringwise.admin.transfer.following.follower import Follower, Status
 from ringwise.cli.jobs import LINE_EVERY_S, status_line
 from ringwise.cli.output import counted, printable, warn
 
-PAUSE_S = 0.2  # between two rounds, and between two looks at the status
+PAUSE_S = 0.2  # between two rounds, and between two checks of the status
 
 
 def follow_until_stopped(follower: Follower, warnings: list[str]) -> None:
-    """After SIGINT or SIGTERM, it catches up for the last time.
+    """Keeps the follower copying, and shows its status, until SIGINT or SIGTERM. Then it catches up for the last time, and
+    returns.
 
-    A second signal raises KeyboardInterrupt, and so does one during a comparison of all keys, which may take hours.
+    A second signal raises KeyboardInterrupt. So does the first during a comparison of all keys, which may take hours.
     """
     is_stopping = False
 
@@ -45,7 +46,11 @@ def follow_until_stopped(follower: Follower, warnings: list[str]) -> None:
 
 
 def _show_status(follower: Follower, has_ended: threading.Event) -> None:
-    """In a thread, so that the line stays true while a server is silent. A log gets a new phase at once."""
+    """Keeps showing the follower's status on stderr until `has_ended` is set. A log gets a line for each new phase, and
+    otherwise every LINE_EVERY_S.
+
+    It runs in a thread of its own, so that the line stays true while a server is silent.
+    """
     shown_phase = ""
     shown_s = 0.0
     with status_line(shows_all=True) as show:
@@ -58,7 +63,7 @@ def _show_status(follower: Follower, has_ended: threading.Event) -> None:
 
 
 def _describe(status: Status) -> tuple[str, str]:
-    """The phase, and the rest of the line."""
+    """Returns the status line in two pieces: the name of the phase, such as "following", and the details that follow it."""
     has_findings = status.different or status.left_out
     findings = f"{status.different:,} different, {status.left_out:,} left out"
     ending = f"; {findings}" if has_findings else ""

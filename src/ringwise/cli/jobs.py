@@ -28,21 +28,29 @@ THREADS = 32  # members are asked at the same time, so that silent ones do not d
 
 @contextmanager
 def progress(task: str) -> Iterator[Callable[[int], None]]:
-    """Shows on stderr how far a pass over the slots has come. The block calls the function with its present slot."""
+    """Shows on stderr, as a percentage, how far a pass over the slots has come. It yields a function that the block calls
+    with its current slot.
+    """
     with status_line() as show:
         yield lambda slot: show(f"{task}: {min(99, 100 * slot // SLOTS)}%")
 
 
 @contextmanager
 def share_progress(task: str) -> Iterator[Callable[[float], None]]:
-    """The same for a share from 0 to 1."""
+    """Shows on stderr, as a percentage, how far a task has come. It yields a function that the block calls with the share
+    that is done, from 0 to 1.
+    """
     with progress(task) as show:
         yield lambda share: show(int(share * SLOTS))
 
 
 @contextmanager
 def status_line(*, shows_all: bool = False) -> Iterator[Callable[[str], None]]:
-    """Shows the latest text on stderr: in one line of a terminal, or in a log: every ten seconds, unless it `shows_all`."""
+    """Yields a function that shows a status text on stderr. On a terminal, each text replaces the last, and the line is
+    erased at the end.
+
+    Texts that follow too quickly are dropped, so that a log gets one every ten seconds. With `shows_all`, none is dropped.
+    """
     live = sys.stderr.isatty()
     shown_s = time.monotonic()
 
@@ -60,7 +68,7 @@ def status_line(*, shows_all: bool = False) -> Iterator[Callable[[str], None]]:
 
 
 def document_in(reply: object) -> Document:
-    """The topology document in a node's reply. Raises ClickException."""
+    """Decodes the topology document in a node's reply. Raises ClickException if its format is newer than this program."""
     assert isinstance(reply, bytes)
     try:
         return Document.decode(reply)
@@ -69,7 +77,9 @@ def document_in(reply: object) -> Document:
 
 
 def document_at(node: NodeClient) -> Document:
-    """The topology document of a node. Raises CallError and ClickException."""
+    """Fetches the topology document from a node. Raises CallError if the request fails, and ClickException if the document's
+    format is too new.
+    """
     try:
         return document_in(node.call("RW.BACKUP", "TOPOLOGY", str(FORMAT), timeout_s=TIMEOUT_S))
     except NodeError as error:
@@ -79,14 +89,19 @@ def document_at(node: NodeClient) -> Document:
 
 
 def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]:
-    """A client for each member, at a port that it shares with no other one."""
+    """Returns a client for each current member, in the order of their names, with the credentials of `node`.
+
+    Each client uses the member's cluster port if it has one, because no other member shares that port.
+    """
     former = {each.id for each in document.former}
     members = sorted((each for each in document.members if each.id not in former), key=lambda each: each.name)
     return {each: NodeClient(each.public_host, each.cluster_port or each.port, node.credentials) for each in members}
 
 
 def patiently(request: Callable[[], T]) -> T:
-    """Repeats a request while the node answers TRYAGAIN, for at most BUSY_S. Raises CallError."""
+    """Calls `request`, and returns its result. While the node answers TRYAGAIN, it repeats the call for up to BUSY_S. Other
+    errors are raised at once.
+    """
     deadline_s = time.monotonic() + BUSY_S
     while True:
         try:
@@ -98,7 +113,10 @@ def patiently(request: Callable[[], T]) -> T:
 
 
 def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *command: str) -> dict[Member, Any]:
-    """The replies of the members that have not failed. If one fails now, `failures` gets the reason."""
+    """Sends a command in parallel to all members that are not in `failures`, and returns their replies by member.
+
+    A member that fails now has no reply, and is added to `failures` with the reason.
+    """
 
     def ask(client: NodeClient) -> Any:
         return patiently(lambda: client.json(*command, timeout_s=TIMEOUT_S))
@@ -117,14 +135,22 @@ def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *com
 def run_jobs(
     clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, *command: str
 ) -> dict[Member, dict[str, Any]]:
-    """As `ask_all`, for a command that starts a job. Waits for the jobs, and returns their results."""
+    """Starts a job with this command on each member that is not in `failures`, waits for all jobs, and returns their results
+    by member.
+
+    A member that fails is added to `failures` with the reason. `task` names the job in the progress line.
+    """
     return await_jobs(clients, failures, task, ask_all(clients, failures, *command))
 
 
 def await_jobs(
     clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, jobs: dict[Member, str]
 ) -> dict[Member, dict[str, Any]]:
-    """The results of the jobs with these ids."""
+    """Waits for the job of each member, whose id is in `jobs`, and returns the results by member. It shows the progress under
+    the name `task`.
+
+    A member whose job fails is added to `failures` with the reason.
+    """
     results = {}
     for member, job in jobs.items():
         try:
@@ -139,7 +165,7 @@ def await_jobs(
 
 
 def failure_text(failures: dict[Member, str]) -> str:
-    """Each reason once, with the members that have it."""
+    """Returns the failures as one text, such as "n1, n2: no answer in time". Members with the same reason are named together."""
     names: dict[str, list[str]] = {}
     for member, reason in failures.items():
         names.setdefault(reason.removeprefix("ERR "), []).append(member.name)

@@ -179,7 +179,9 @@ def abort(node: NodeClient, as_json: bool) -> None:
 
 
 def change_machine(node: NodeClient, as_json: bool, outcome: str, *command: str) -> None:
-    """Sends a command on a machine, and prints the machine and its members before the `outcome`."""
+    """Sends a command that concerns a whole machine, and prints the machine's name and members, followed by the text
+    `outcome`.
+    """
     try:
         reply = node.json(*command, timeout_s=DECISION_TIMEOUT_S)
     except NodeError as error:

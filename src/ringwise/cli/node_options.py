@@ -17,7 +17,11 @@ from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, pass
 def credentials(
     password_file: Path | None, tls_ca: Path | None, password: str | None = None, user: str = ""
 ) -> Credentials:
-    """Those of the options and variables of a command; raises StartError."""
+    """Builds the credentials for asking a node. Without `password`, it takes the first password in the file that is not a
+    hash.
+
+    Raises StartError if a file cannot be used.
+    """
     if password is None and password_file is not None:
         lines = [line for line in password_lines(password_file) if not line.startswith(HASH_PREFIX)]
         if not lines:
@@ -31,7 +35,9 @@ def credentials(
 
 
 def at_node(command: Callable[..., object]) -> Callable[..., object]:
-    """The command gets the node as one argument, `node`."""
+    """Adds --host, --port and the options for credentials to a command, which gets them as one argument: `node`, a
+    `NodeClient`.
+    """
 
     @functools.wraps(command)
     def with_node(

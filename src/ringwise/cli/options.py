@@ -32,7 +32,10 @@ class PortOption(click.Option):
 
 
 class NonEmptyPath(click.Path):
-    """Python takes an empty path for the working directory. It mostly comes from a variable or a template that was not filled."""
+    """A path option that refuses an empty path, which mostly comes from a variable or a template that was not filled.
+
+    Python would take an empty path for the working directory.
+    """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if isinstance(value, str) and not value.strip():
@@ -61,7 +64,9 @@ FOLDER = NonEmptyPath(file_okay=False, path_type=Path)
 
 
 def command_line(options: Iterable[click.Parameter], values: Mapping[str, object]) -> list[str]:
-    """The words that give these options these values. An option without a value is left out."""
+    """Returns the command-line arguments that give the `options` their `values`, which are keyed by name. An option whose
+    value is None is left out.
+    """
     words: list[str] = []
     for option in options:
         value = values.get(str(option.name))
@@ -75,7 +80,7 @@ def command_line(options: Iterable[click.Parameter], values: Mapping[str, object
 
 
 def protecting(command: F) -> F:
-    """The options --password-file, --admin-password-file and --tls-… of a node that is started."""
+    """Adds the options --password-file, --admin-password-file and --tls-… to a command that starts a node."""
     password_file = click.option(
         "--password-file", type=FILE, help="Clients and members need a password: one a line, or its argon2 hash."
     )

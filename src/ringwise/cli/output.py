@@ -21,7 +21,9 @@ def print_json(value: object) -> None:
 
 
 def print_result(as_json: bool, value: T, for_people: str | Callable[[T], None]) -> None:
-    """The value for programs. People get a text, or what a function prints of the value."""
+    """Prints `value` as JSON if `as_json` is true. Otherwise it prints the text `for_people`, or calls that function with the
+    value.
+    """
     if as_json:
         print_json(value)
     elif isinstance(for_people, str):
@@ -31,17 +33,17 @@ def print_result(as_json: bool, value: T, for_people: str | Callable[[T], None])
 
 
 def escaped_json(text: bytes) -> bytes:
-    """The same JSON without control characters, which a terminal would obey."""
+    """Returns the JSON text with its remaining control characters escaped, because a terminal would obey them."""
     return _RAW_IN_JSON.sub(lambda found: b"\\u%04x" % found[0][-1], text)
 
 
 def printable(text: str) -> str:
-    """Text of users for a terminal: control characters are escaped, but for line feeds and tabs."""
+    """Returns a user's text made safe for a terminal: unprintable characters are escaped, except for line feeds and tabs."""
     return "".join(each if each.isprintable() or each in "\n\t" else repr(each)[1:-1] for each in text)
 
 
 def readable(value: bytes) -> str:
-    """A value for the terminal: text where it is text, else as Python would write it."""
+    """Returns a value for a terminal: as plain text if it is printable UTF-8, and otherwise as a Python literal."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -54,7 +56,9 @@ class _Declined(click.ClickException):
 
 
 def confirm(question: str) -> None:
-    """Asks on stderr, which leaves stdout to the result. Raises ClickException unless the answer is yes."""
+    """Asks a question, and raises ClickException unless the user answers yes. It asks on stderr, which leaves stdout to the
+    result.
+    """
     click.echo(f"{question} [y/N]: ", nl=False, err=True)
     answer = sys.stdin.readline()
     if not (answer.endswith("\n") and sys.stdin.isatty()):
@@ -64,18 +68,18 @@ def confirm(question: str) -> None:
 
 
 def counted(number: int, noun: str) -> str:
-    """`1 record`, `1,000 records`."""
+    """Returns the number followed by the noun in the singular or plural, such as "1 record" or "1,000 records"."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
-    """A line for each row, with each column as wide as its longest text."""
+    """Returns a line for each row of a table, with each column padded to its longest text."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """Columns under their names. No cell is cut off, however narrow the screen."""
+    """Prints the rows as a table under the names of the columns. No cell is cut off, however narrow the screen."""
     names, *lines = aligned([columns, *rows])
     click.echo("\n".join([click.style(names, bold=True), *lines]))
 

@@ -115,7 +115,10 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
 
 
 def _located(members: Iterable[Member]) -> str:
-    """Names with addresses. The cluster may have chosen the names, and an operator knows machines by their addresses."""
+    """Returns the names of the members as one text, each with its addresses and any data centre.
+
+    The cluster may have chosen the names, and an operator knows machines by their addresses.
+    """
 
     def places(member: Member) -> Iterator[str]:
         yield address_text((member.public_host, member.port))
@@ -167,8 +170,12 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
 
 
 def _accept_snapshots(directory: Path, yes: bool) -> tuple[str, dict[str, object]]:
-    """The members in this directory forget what they know of the others. Their own histories stay, so a member that was not put
-    back still refuses them."""
+    """Prepares the stopped members in this directory to go on from a snapshot of their disks, after asking the user. Returns
+    the result as text and as JSON fields.
+
+    The members forget the disk marks that they know of the others, and so accept the others' older state. Their own disk
+    marks stay, so a member that was not put back still refuses them.
+    """
     candidates = directory, *sorted(directory.glob("p[0-9]*"))  # `--processes` has a directory for each member.
     directories = [each for each in candidates if summary_of(each).is_member]
     if not directories:
@@ -206,7 +213,11 @@ def _give_up_records(directory: Path, name: str, slots: int, yes: bool) -> tuple
 
 
 def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[Member]:
-    """Raises ClickException if those that run have all that the node has acknowledged at `quorum`."""
+    """Returns all members except `me`, after checking that the node `me` really needs to be recovered.
+
+    Unless `force` is true, it raises ClickException if the running members have every write that was acknowledged at
+    `quorum`, since replacing the node then loses nothing.
+    """
     others = {member: client for member, client in clients_of(document, node).items() if member.id != me}
     down = [member.id for member, client in others.items() if not _is_running(member, client)]
     member = document.member(me)
@@ -221,7 +232,9 @@ def _other_members(document: Document, me: bytes, node: NodeClient, force: bool)
 
 
 def _is_running(member: Member, client: NodeClient) -> bool:
-    """Another node at its address does not count. One that does not tell who it is does."""
+    """Returns whether the member answers at its address. A node with another id does not count, but one that refuses to tell
+    its id does.
+    """
     try:
         return client.info("ringwise").get("node_id") == member.id.hex()
     except CallError as error:

@@ -60,7 +60,10 @@ def _print(status: dict[str, Any]) -> None:
 
 
 def _is_complete(status: dict[str, Any]) -> bool:
-    """Says on stderr what the round has left out."""
+    """Returns whether a round of repair has left nothing out, and prints on stderr what it has left out.
+
+    Raises ClickException if the node is too old to tell.
+    """
     if "left_out" not in status:
         raise click.ClickException("this node is older than 0.4.0, and does not tell what it has left out")
     lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]

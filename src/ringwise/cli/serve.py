@@ -40,7 +40,11 @@ from ringwise.server.connection.idleness import IDLE_TIMEOUT_S_MAX, KEEPALIVE_S,
 
 @contextmanager
 def _without_public_authorities() -> Iterator[None]:
-    """On import, aiohttp loads them all for its client, which a node does not use. That would be a fifth of a node's start."""
+    """Hides the system's certificate authorities while the block runs.
+
+    When aiohttp is imported, it loads them all for its client, which a node does not use. That would take a fifth of a node's
+    start.
+    """
     before = os.environ.get("SSL_CERT_FILE")
     os.environ["SSL_CERT_FILE"] = os.devnull
     try:
@@ -53,7 +57,9 @@ def _without_public_authorities() -> Iterator[None]:
 
 
 def _host_and_any_port(text: str) -> tuple[str, int | None]:
-    """Of HOST or HOST:PORT. An IPv6 address with a port stands in brackets."""
+    """Parses HOST or HOST:PORT, and returns the host and the port, or None for a missing port. An IPv6 address with a port
+    stands in brackets.
+    """
     host, colon, port = text.rpartition(":")
     has_port = bool(colon) and (":" not in host or host.endswith("]"))
     host = (host if has_port else text).strip("[]")
@@ -104,13 +110,19 @@ def _process_count(text: str | int) -> int:
 
 
 def _healing_delay(text: str) -> str:
-    """It stays a text, because a supervisor passes it on."""
+    """Checks the value of --heal-after, and returns it unchanged. It stays a text, because a supervisor passes it on to its
+    processes.
+    """
     delay_s_of(text)
     return text
 
 
 def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
-    """Keys of the file become defaults, so options given on the command line win."""
+    """Reads the TOML file of --config, and makes its values the defaults of the command's options. So options on the command
+    line win.
+
+    Raises click.BadParameter if the file is unreadable, or has an unknown key or an invalid value.
+    """
     if path is None:
         return None
     try:

@@ -35,8 +35,8 @@ DEAD_RECORD_BYTES = 200  # A tombstone or a remainder with a usual name takes ab
 
 ATTENTION = 3
 WATCH_S = 1.0
-REFUSED_MAX = 10  # commands that are named
-COMPACTION_BYTES_SHOWN = 1_000_000_000  # less takes seconds
+REFUSED_MAX = 10  # the refused commands that a line names
+COMPACTION_BYTES_SHOWN = 1_000_000_000  # a smaller backlog is not shown, because it takes only seconds
 BEHIND_S_SHOWN = 60
 
 Row = tuple[str, ...]
@@ -63,7 +63,10 @@ def status(watch: bool, node: NodeClient, as_json: bool) -> None:
 
 
 def _watch(node: NodeClient, show: Callable[[str], None]) -> NodeClient:
-    """Shows the progress of a change until it is over. Returns a node that answers: the one that was asked may leave."""
+    """Shows the progress of a change of the members until it is over.
+
+    Returns a node that still answers, since the node that was asked first may leave in that change.
+    """
     others: list[NodeClient] = []
     began: tuple[int, float, int] | None = None  # the number of planned moves, the time, and the slots that had moved
     shown = ""
@@ -96,7 +99,9 @@ def _watch(node: NodeClient, show: Callable[[str], None]) -> NodeClient:
 
 
 def _pace(moved: int, seconds: float, left: int) -> str:
-    """The rate and the time left, once some slots have moved."""
+    """Returns the end of the progress line: the slots moved per second, and the time left. Returns "" until enough slots have
+    moved for an estimate.
+    """
     if 100 * moved <= left:
         return ""
     rate = moved / seconds
@@ -174,7 +179,9 @@ def _backup_age_text(cluster: ClusterStatus) -> str:
 
 
 def _background(cluster: ClusterStatus) -> Iterator[str]:
-    """When each member last finished a scrub, and its background work that is behind."""
+    """Yields a line with the time of each member's last scrub, and a line for each kind of background work with which a
+    member is behind.
+    """
     scrubs = []
     for member in cluster.members:
         if member.scrub_percent is not None:
@@ -192,7 +199,9 @@ def _background(cluster: ClusterStatus) -> Iterator[str]:
 
 
 def _refusals(cluster: ClusterStatus) -> Iterator[str]:
-    """A line for each reason, with the commands that all members have refused for it."""
+    """Yields a line for each reason for which commands were refused, with the most frequent commands and their counts over
+    all members.
+    """
     for name, reason in REASONS.items():
         refused: Counter[str] = Counter()
         for member in cluster.members:
@@ -207,7 +216,10 @@ def _refusals(cluster: ClusterStatus) -> Iterator[str]:
 
 
 def _grouped(members: list[MemberStatus], columns: Row, rows: list[Row]) -> tuple[Row, list[Row]]:
-    """Returns the table with the rows of each data centre and machine side by side, and its name before the first of them."""
+    """Returns the columns and rows of the members' table, grouped by data centre and machine, if there are such groups.
+
+    Each kind of group gets a leading column, which shows a group's name only in its first row.
+    """
     datacenters = [each.datacenter for each in members]
     machines = [each.machine for each in members]
     groups = {"data centre": datacenters} if len(set(datacenters)) > 1 else {}

@@ -23,7 +23,9 @@ _MOMENT = re.compile(rf"(?:({_DAY})[T ])?(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?) ?([a
 
 
 def past_time(_context: click.Context, _option: click.Parameter, text: str | None) -> datetime | None:
-    """Converts the text of an option by `parse_time`, as its callback."""
+    """Parses the text of an option as a time in the past, or returns None if the option is absent. It is the option's
+    callback for click.
+    """
     try:
         return None if text is None else parse_time(text, datetime.now(UTC))
     except ValueError as error:
@@ -31,7 +33,11 @@ def past_time(_context: click.Context, _option: click.Parameter, text: str | Non
 
 
 def parse_time(text: str, now: datetime) -> datetime:
-    """Returns a time up to `now`, in the zone of the text or else of this machine. Raises ValueError with the cause."""
+    """Parses a time such as "yesterday 14:05" or "20m ago", and returns it in the zone that the text names, or else in this
+    machine's zone.
+
+    Raises ValueError with the cause if the text is invalid or ambiguous, or means a time after `now`.
+    """
     text = " ".join(text.split())
     try:
         moment = _ago(text, now) if text.lower().endswith("ago") else _moment(text, now)
@@ -43,18 +49,20 @@ def parse_time(text: str, now: datetime) -> datetime:
 
 
 def time_text(moment: datetime) -> str:
-    """Returns a form that `parse_time` reads."""
+    """Returns a time as text that `parse_time` can read, such as "2026-12-25 14:05:00 +01:00"."""
     text = moment.isoformat(" ", "seconds")
     return f"{text[:19]} {text[19:]}"
 
 
 def local_time(wall_ms: int) -> datetime:
-    """Returns the time in the zone of this machine."""
+    """Converts a Unix time in milliseconds to a time in the zone of this machine."""
     return datetime.fromtimestamp(wall_ms / 1000, UTC).astimezone()
 
 
 def full_text(moment: datetime) -> str:
-    """Returns the time in its zone, in UTC and by its age, so that a wrong day or zone stands out."""
+    """Returns a time as text with its zone, its time in UTC if that differs, and its age, so that a wrong day or zone stands
+    out.
+    """
     in_utc = f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC, " if moment.utcoffset() else ""
     return f"{time_text(moment)} ({in_utc}{age_text(int((datetime.now(UTC) - moment).total_seconds()))} ago)"
 
@@ -65,13 +73,15 @@ def age_text(seconds: int) -> str:
 
 
 def duration_text(seconds: int) -> str:
-    """Returns a form that `duration_s` reads."""
+    """Returns a number of seconds in the largest unit that divides it, such as "30m", which `duration_s` can read."""
     unit = next(each for each in "dhms" if not seconds % _SECONDS[each])
     return f"{seconds // _SECONDS[unit]}{unit}"
 
 
 def duration_s(text: str) -> float:
-    """Raises ValueError with the cause."""
+    """Parses a duration such as "20m" or "1h 30m", and returns it in seconds. Raises ValueError with the cause if it is
+    invalid.
+    """
     amounts = " ".join(text.split())
     if not amounts or _AMOUNT.sub("", amounts):
         raise ValueError(f"{amounts!r} needs a number and a unit, as in '20m' or '1h 30m'")
@@ -125,7 +135,11 @@ def _moment(text: str, now: datetime) -> datetime:
 
 
 def _zone(name: str | None) -> tzinfo | None:
-    """None stands for the zone of this machine."""
+    """Returns the time zone for UTC, an offset, or a name such as Europe/Berlin. Without a name it returns None, which means
+    this machine's zone.
+
+    Raises ValueError if the name is unknown or ambiguous.
+    """
     if name is None:
         return None
     if name.upper() in ("Z", "UTC", "GMT"):
