@@ -59,7 +59,6 @@ from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 
 T = TypeVar("T")
 
-INGESTED_SHARE = 0.5  # Ingested rows are flushed at this share of the memtable's limit.
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
 REVISIONS_SHARE = 0.1  # of the memtable's size, for the revisions that all collections of a flush keep
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
@@ -395,8 +394,8 @@ class Store(Records, StoreLog):
 
     @property
     def ingested_share(self) -> float:
-        """Returns how full the memory for ingested rows is. At 1, they are flushed, and senders have to wait."""
-        return self._ingested.new.size_bytes / (INGESTED_SHARE * self._memtable_bytes_max)
+        """Returns how much of the memtable's limit the ingested rows take. At 1, they are flushed, and senders wait."""
+        return self._ingested.new.size_bytes / self._memtable_bytes_max
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Does the same for a caller that appends the records. Their flush leaves them out of the cache."""

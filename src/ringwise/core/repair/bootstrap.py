@@ -44,7 +44,7 @@ ROUND_SLOTS_FIRST = 32
 ROUND_SLOTS_MAX = 4_096
 ROUND_GROWTH_MAX = 16  # A round has at most so many times the slots of the one before, because few keys tell little.
 ROUNDS_IN_MEMTABLE = 16  # A round should bring one of so many parts of the memtable's limit.
-FLUSHED_FROM = 0.7  # With such an `ingested_share`, the next round might not fit, so a flush comes first.
+FLUSHED_FROM = 0.85  # With such an `ingested_share`, the next round might not fit, so a flush comes first.
 COLLECTIONS_AT_ONCE = 16  # To store so many takes the event loop one or two milliseconds.
 
 

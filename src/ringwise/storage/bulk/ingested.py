@@ -57,17 +57,25 @@ class IngestedRows:
         columns = [*self.page_rows, *(each for of_slot in self.records.values() for each in of_slot)]
         heap = [(each.keys[0], number, 0) for number, each in enumerate(columns)]
         heapify(heap)
+        run: Run = []
+        run_bytes = 0
         while heap:
             _, number, first = heappop(heap)
             keys, values = columns[number]
             end = min(len(keys), first + FLUSHED_ROWS)
             if heap:
                 end = bisect_left(keys, heap[0][0], first + 1, end)
-            if sum(map(len, values[first:end])) > FLUSHED_BYTES:
+            size_bytes = sum(map(len, values[first:end]))
+            if size_bytes > FLUSHED_BYTES:
                 end = first + 1 + bisect_left(list(accumulate(map(len, values[first:end]))), FLUSHED_BYTES)
             if end < len(keys):
                 heappush(heap, (keys[end], number, end))
-            yield list(zip(keys[first:end], values[first:end], strict=True))
+            run += zip(keys[first:end], values[first:end], strict=True)
+            run_bytes += size_bytes
+            if not heap or 2 * len(run) >= FLUSHED_ROWS or 2 * run_bytes >= FLUSHED_BYTES:  # Small slots share a run.
+                yield run
+                run = []
+                run_bytes = 0
 
     def drop(self, is_void: Callable[[bytes], bool]) -> None:
         """Removes the rows of void incarnations."""
