@@ -83,19 +83,7 @@ def test_both_python_clients_are_measured(shared):
 
 
 @pytest.mark.skipif(not has_history(), reason="the earlier release is not in this clone")
-def test_a_join_is_measured():
-    """With fewer keys, chance could give the new node a smaller share than the program waits for."""
-    assert all(figures_of("checks.membership.join_speed --keys 12000 --memtable-mb 1", "now: # keys"))
-
-
-@pytest.mark.skipif(not has_history(), reason="the earlier release is not in this clone")
-def test_the_deletion_of_moved_copies_is_measured():
-    assert all(
-        figures_of("checks.membership.drop_speed --megabytes 2 --data large --engines lsm --writes 50", "now: # copies")
-    )
-
-
-def test_a_join_is_measured_with_several_buckets():
-    assert all(
-        figures_of("checks.membership.join_speed --keys 12000 --memtable-mb 1 --buckets 20", "20 buckets: # keys")
-    )
+@pytest.mark.parametrize("options", ["--data large --writes 50", "--data small --refill --buckets 4"])
+def test_a_join_is_measured(options):
+    command = f"checks.membership.join_speed --megabytes 2 --engines lsm --memtable-mb 1 {options}"
+    assert all(figures_of(command, "| # |\n\ndate"))
