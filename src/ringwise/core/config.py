@@ -42,9 +42,8 @@ class NodeConfig:
     collect_interval_ms: int = 10_000  # until a dead record that is still there is looked at again
     membership: str = "lan"  # a name in core/gossip/presets.py, for the speed of the network between members (R6)
     bootstrap_keys_per_s: int = 0  # A node copies at most so many keys a second (T4). 0 means no limit.
-    bootstrap_bytes_per_s: int = (
-        100 * 1024 * 1024
-    )  # It copies at most so many bytes, which leaves room on a link of 1 Gbit.
+    # A node copies at most so many bytes a second, which leaves room on a link of 1 Gbit.
+    bootstrap_bytes_per_s: int = 100 * 1024 * 1024
     # Between two steps of the moves of slots (T4), and up to twice as long. A step takes all nodes some milliseconds at the same
     # time. If it came more often, more than 1% of the requests would have to wait for it.
     step_pause_ms: int = 1_000
