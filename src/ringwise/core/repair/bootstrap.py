@@ -170,7 +170,7 @@ class Bootstrap(NodeProtocol):
                 round_slots = self._copy_round(donors, round_slots)
             elif not self._store_collections():
                 self._store.flush_taken()
-                waits_for_flush = donors or any(each.ingestion.has_collections for each in self.donors.values())
+                waits_for_flush = donors or self._has_staged_collections()
                 self.job.pause(SOON if waits_for_flush and not self._store.failed else self._now.now_ms + RETRY_MS)
         while self._journal.entries or self._store.failed:
             self.job.pause(self._now.now_ms + RETRY_MS if self._store.failed else SOON)
@@ -230,8 +230,14 @@ class Bootstrap(NodeProtocol):
                 donor.add(replicas, slots)
 
     def _has_enough(self) -> bool:
-        """Whether enough donors of each slot are done: together they have every write that a majority acknowledged."""
-        return all(map(self._is_copied, self.slots))
+        """Returns whether enough donors of each slot are done to have given every write that a majority acknowledged.
+
+        A donor may have left out a slot because another one has sent its collections. So all of these have to be stored first.
+        """
+        return not self._has_staged_collections() and all(map(self._is_copied, self.slots))
+
+    def _has_staged_collections(self) -> bool:
+        return any(each.ingestion.has_collections for each in self.donors.values())
 
     def _is_copied(self, replicas: Replicas) -> bool:
         done = {peer for peer, donor in self.donors.items() if donor.done and replicas in donor.gives}

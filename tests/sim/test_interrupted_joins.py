@@ -1,0 +1,132 @@
+"""T4: a join or a refill loses nothing, and brings no deleted key back, at whichever stage a machine loses its power."""
+
+from itertools import count
+
+import pytest
+from tests.sim.day import Caller, Day
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.keys import key_of
+from ringwise.core.repair.bootstrap import FLUSHED_FROM, Bootstrap
+from ringwise.sim.checks.anti_entropy import live_records
+from ringwise.sim.small_ring import small_ring
+from ringwise.sim.small_trees import small_trees
+from ringwise.storage.store import Store
+
+NUMBERS = " ".join(map(str, range(60)))
+WRITES = [
+    "SET old:string:# " + "v" * 600,
+    "SET old:expiring:# v EX 100000",
+    "SET old:lock:# v NX",
+    "INCRBY old:counter:# 5",
+    "PFADD old:visitors:# a b",
+    "XADD old:stream:# 1-1 a b",
+    "HSET old:small:# a b",
+    *(f"{command} old:{command}:# {NUMBERS}" for command in ("HSET", "SADD", "ZADD", "RPUSH")),
+    "SET old:deleted:# v",
+    "DEL old:deleted:#",
+]
+KEYS_OF_KIND = 6
+
+STAGES = {
+    "rows are in memory": lambda new, _donor: new.store.ingested_share > 0,
+    "pages wait for their head": lambda new, _donor: any(
+        each.ingestion.has_collections for each in new.bootstrap.donors.values()
+    ),
+    "rows are being flushed": lambda new, _donor: new.bootstrap.received and new.store.is_flushing,
+    "the new owner answers reads": lambda new, _donor: any(new.id in each.serving for each in new.topology.sets),
+    "the donor drops its slots": lambda _new, donor: donor.store.is_dropping,
+}
+
+
+@pytest.fixture(autouse=True)
+def small():
+    with small_ring(), small_trees(20):
+        yield
+
+
+class Writer:
+    """Writes and deletes new keys through one node, and remembers what was acknowledged."""
+
+    def __init__(self, machine):
+        self.expected = {}
+        self._machine = machine
+        self._numbers = count()
+        self._send_next()
+
+    def _send_next(self):
+        number = next(self._numbers)
+        self._key = f"new:{number - (number % 3 == 2)}"
+        self._value = None if number % 3 == 2 else b"%d" % number
+        self.expected.pop(self._key, None)
+        words = ("DEL", self._key) if self._value is None else ("SET", self._key, number)
+        self._caller = Caller(self._machine, *words)
+
+    def go_on(self):
+        if self._caller.replies:
+            if not isinstance(self._caller.replies[0], Exception):
+                self.expected[self._key] = self._value
+            self._send_next()
+
+
+def old_records(machine):
+    return {row_key: record[:8] for row_key, record in live_records(machine).items() if b"old:" in key_of(row_key)}
+
+
+def interrupted_join(stage, victim, is_refill, writes=WRITES):
+    """Returns the old keys that an owner lacks in the end, or has in another state. No repair runs that could hide them."""
+    day = Day(spares=not is_refill, power=True, hints=True, memtable_bytes=20_000, cache_bytes=5_000)
+    first, donor, *_, new = day.machines
+    for line in (each.replace("#", str(number)) for number in range(KEYS_OF_KIND) for each in writes):
+        day.until(lambda: all(node.store.pressure < 1 for node in day.cluster.nodes))
+        assert not isinstance(day.call(first, "RW.AT", "all", *line.split()), Exception)
+    day.until(lambda: old_records(first) == old_records(donor) == old_records(day.machines[2]))
+    before = old_records(first)
+    if is_refill:
+        day.lose(new)
+        day.until(lambda: not isinstance(day.call(first, "RW.REPLACE", new.name), Exception))
+    new.join(first.name)
+
+    writer = Writer(first)
+    day.until(lambda: writer.go_on() or new.node.bootstrap.active, 10)
+    while not STAGES[stage](new.node, donor.node):
+        day.wait(20 if stage == "the donor drops its slots" and not donor.node.store.is_flushing else 0.2)
+        writer.go_on()
+        assert day.scheduler.now_ms < 120_000, "the stage has not come"
+    machine = new if victim == "new owner" else donor
+    machine.crash(power=True)
+    day.wait(200)
+    machine.start()
+    day.until(lambda: writer.go_on() or all(each.complete for each in day.machines))
+    day.until(lambda: all(node.surplus_copies.is_quiescent for node in day.cluster.nodes))
+
+    assert writer.expected and {key: day.call(new, "GET", key) for key in writer.expected} == writer.expected
+    wrong = []
+    for each in day.machines:
+        serving = each.node.topology.serving
+        owned = {row_key: before[row_key] for row_key in before if each.node.id in serving[slot_of_row(row_key)]}
+        wrong += [(each.name, row_key, row_key in owned) for row_key, _ in owned.items() ^ old_records(each).items()]
+    return wrong
+
+
+@pytest.mark.parametrize("victim", ["new owner", "donor"])
+@pytest.mark.parametrize("stage", STAGES)
+def test_a_join_survives_a_power_cut(stage, victim):
+    assert not interrupted_join(stage, victim, is_refill=False)
+
+
+@pytest.mark.parametrize("victim", ["new owner", "donor"])
+@pytest.mark.parametrize("stage", list(STAGES)[:4])
+def test_a_refill_survives_a_power_cut(stage, victim):
+    assert not interrupted_join(stage, victim, is_refill=True)
+
+
+def test_an_owner_that_answers_before_its_flush_is_found(monkeypatch):
+    flush_taken = Store.flush_taken
+    monkeypatch.setattr(Store, "flush_taken", lambda store: store.ingested_share < FLUSHED_FROM or flush_taken(store))
+    assert interrupted_join("the new owner answers reads", "new owner", is_refill=True, writes=WRITES[:4])
+
+
+def test_an_owner_that_answers_before_it_has_stored_its_collections_is_found(monkeypatch):
+    monkeypatch.setattr(Bootstrap, "_has_enough", lambda copy: all(map(copy._is_copied, copy.slots)))
+    assert interrupted_join("rows are in memory", "new owner", is_refill=False)
