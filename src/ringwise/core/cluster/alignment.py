@@ -18,11 +18,15 @@ from msgspec import structs
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.machines import Machine, machine_of
 
-_DIGITS = 9  # of a boundary, so that the errors of a sum do not set equal ones apart
+_DIGITS = 9  # Boundaries are rounded to so many digits, so that errors of floating point do not set equal ones apart.
 
 
 class Alignment:
-    """The machines of one data centre. `machines` has a member for each, with the weight of all its processes."""
+    """Treats the processes of each machine in a data centre as one member for planning, and then divides its slots among
+    them.
+
+    `machines` has one member for each machine, with the total weight of its processes.
+    """
 
     def __init__(self, members: Sequence[Member]) -> None:
         on_machine: dict[Machine, list[int]] = {}
@@ -38,17 +42,22 @@ class Alignment:
         self._machine_ids = {members[node].id: members[nodes[0]].id for nodes in self._processes for node in nodes}
 
     def of_machines(self, owners: Sequence[tuple[bytes, ...]]) -> list[tuple[bytes, ...]]:
-        """Returns the lists with the ids of `machines` in the place of those of their processes."""
+        """Returns the preference lists with the id of each process replaced by the id that its machine has in `machines`."""
         lists = {nodes: tuple(map(self._machine_ids.__getitem__, nodes)) for nodes in set(owners)}
         return [lists[nodes] for nodes in owners]
 
     @property
     def parts(self) -> int:
-        """Returns into how many sets of owners a set of machines is divided at most, apart from rounding."""
+        """Returns the greatest number of sets of owning processes into which one set of machines is divided, apart from
+        rounding.
+        """
         return len({each for boundaries in self._boundaries for each in boundaries})
 
     def divide(self, table: Sequence[tuple[int, ...]]) -> list[list[int]]:
-        """Takes the machines of each slot, and returns its members."""
+        """Converts a table of the machines that own each slot into a table of the processes that own it. Both hold indexes.
+
+        A machine's slots are divided among its processes in proportion to their weights.
+        """
         # Each process gets its part of each list, so that it is first as often as it should be.
         slots = _interleaved(range(len(table)), table)
         slots = _interleaved(slots, list(map(frozenset, table)))
@@ -66,7 +75,9 @@ class Alignment:
 
 
 def _interleaved(slots: Iterable[int], kinds: Sequence[Hashable]) -> list[int]:
-    """Returns the slots in an order that spreads each kind evenly. Those of one kind keep their order."""
+    """Returns the slots in an order that spreads each kind evenly. `kinds[slot]` is a slot's kind; equal kinds keep their
+    order.
+    """
     by_kind: dict[Hashable, list[int]] = {}
     for slot in slots:
         by_kind.setdefault(kinds[slot], []).append(slot)

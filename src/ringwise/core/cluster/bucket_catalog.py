@@ -49,7 +49,7 @@ CODE_SHIFT = 48  # operations are grouped by bucket, owners and level; the bits 
 
 
 class _Heads(dict[int, bytes]):
-    """What a row key has before the key, by the length of the key."""
+    """Caches the bytes that precede the key in a bucket's row keys, for each length of key."""
 
     def __init__(self, incarnation: BucketIncarnation) -> None:
         self._incarnation = incarnation
@@ -60,7 +60,7 @@ class _Heads(dict[int, bytes]):
 
 
 class Bucket:
-    """One bucket."""
+    """A bucket (a namespace of keys) as this node uses it: its rules, its slots, and the prefix of its row keys."""
 
     def __init__(self, rules: BucketRules, default: Level = QUORUM) -> None:
         self.number = rules.number
@@ -76,21 +76,24 @@ class Bucket:
         self.events_since_ms = 0
         self.has_pages = False  # its large collections are stored in pages (S10)
         self.outlasts_flushes = False  # Nodes keep its rows for a while after a flush (S13).
-        self.staged: dict[
-            bytes, IndexedCollection
-        ] = {}  # the bodies of large copies, by the row key of their actor (V11)
+        # The bodies of large copies, by the row key of their actor (V11).
+        self.staged: dict[bytes, IndexedCollection] = {}
         # They are called when `level`, `default` or `dropped` changes, and by `tell_watchers`.
         self.watchers: set[Callable[[], None]] = set()
         self.is_full = False  # It refuses growth, because of its quota (S11) or for lack of disk space.
         self.lacks_disk = False  # The disks of its owners are down to their reserve (S12).
-        self.requests = 0  # of this node's clients
+        self.requests = 0  # the number of requests from this node's clients
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time
         self.default = default  # of the cluster, if the node has none either
         self.apply_rules(rules, default)
 
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
-        """Takes over new rules, or a new incarnation."""
+        """Updates the bucket from new rules, which after a flush include a new prefix for its row keys.
+
+        `default` is the cluster's default consistency level. The watchers are called if it or the bucket's own level has
+        changed.
+        """
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
         self.rules, self.label, self.evicts = rules, rules.label, rules.evicts
         self.merge = rules.policy.removeprefix(MERGE) if rules.policy.startswith(MERGE) else ""  # its merge function
@@ -105,19 +108,28 @@ class Bucket:
                 watcher()
 
     def group_of(self, key: bytes) -> bytes:
-        """The name of the keys that can share a step with this one (R12)."""
+        """Returns the name of the key's group: the keys that one atomic step can use together (R12).
+
+        The name is the key's hash tag, or else the key itself. In a grouped bucket, it is b"" for all keys.
+        """
         return b"" if self.grouped else tag_of(key)
 
     def cursor_of(self, key: bytes) -> int:
-        """Where a scan meets the key (R9)."""
+        """Returns the position of the key in the order of SCAN, as a cursor value (R9)."""
         return position_of(self.slot_of(key) - self.slots.start, key)
 
     def context_key(self, key: bytes) -> bytes:
-        """The name of a key in causal contexts: no other bucket accepts them (core/data/causal_context.py)."""
+        """Returns the bytes that tie a causal context to this key and this bucket, so that no other bucket accepts the
+        context.
+
+        See core/data/causal_context.py.
+        """
         return context_key(self.number, key)
 
     def visible_siblings(self, record: bytes, wall_ms: int) -> list[Sibling]:
-        """The versions that `RW.GET` shows: all siblings, or only the newest one if the last write wins."""
+        """Returns the versions of a record that `RW.GET` shows: all siblings, or only the newest if the bucket's policy is
+        `lww`.
+        """
         return (versions.latest if self.last_wins else versions.siblings)(record, wall_ms)
 
     @property
@@ -125,7 +137,10 @@ class Bucket:
         return self.rules.policy == LWW
 
     def conditional(self, level: Level) -> Level:
-        """The level of a command with a condition, for a client that asks for this one."""
+        """Returns the consistency level for a conditional command, such as SET NX, whose client has asked for `level`.
+
+        That is LINEARIZABLE, unless the bucket's conditions are "ordered"; then `level` applies.
+        """
         return level if self.rules.conditions == "ordered" else LINEARIZABLE
 
     def check(self) -> None:
@@ -140,19 +155,24 @@ class Bucket:
 
 
 class BucketCatalog:
-    """The buckets of the present document."""
+    """The buckets that exist according to the current topology document."""
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
         self.live: set[bytes] = set()
         self._buckets: dict[int, Bucket] = {}
-        self._of_dropped: set[Callable[[], None]] = set()  # their watchers, which wait for a bucket of the same name
+        self._of_dropped: set[Callable[[], None]] = (
+            set()
+        )  # Watchers of dropped buckets wait for a bucket of the same name.
         self.apply_document()
         self.void_count = 0  # how often incarnations became void since the start
         self.home = self._buckets[0]  # the default bucket
 
     def apply_document(self) -> tuple[frozenset[bytes], frozenset[bytes]]:
-        """Takes over the present document. Returns the row key prefixes that are void from now on, and the new ones."""
+        """Adds, updates and drops buckets to match the current topology document.
+
+        Returns two sets of row key prefixes: those whose rows a flush or a drop has just made void, and those that are new.
+        """
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
         default = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
@@ -181,15 +201,18 @@ class BucketCatalog:
         return void, new
 
     def tell_watchers(self) -> None:
-        """What clients may do has changed: users have other rights, or a bucket has become full or has room again."""
+        """Calls the watchers of all buckets, including dropped buckets, because what clients may do has changed.
+
+        For example, users have other rights, or a bucket has become full or has room again.
+        """
         for watcher in list(chain(self._of_dropped, *(bucket.watchers for bucket in self))):
             watcher()
 
     def void_ranges(self) -> list[tuple[bytes, bytes]]:
-        """Ranges of row key prefixes (low <= prefix < high) in which all rows are void, in ascending order.
+        """Returns the ranges of row key prefixes (low <= prefix < high) that belong to flushed or dropped data, in ascending
+        order.
 
-        They cover earlier incarnations and dropped buckets. Later incarnations and new buckets are outside of them, so the rows
-        can be removed slowly.
+        No current or future bucket writes into these ranges, so their rows can be removed slowly.
         """
         document = self._topology.document
         # Numbers that buckets have had: the first of each range, and the one behind the last.
@@ -211,7 +234,7 @@ class BucketCatalog:
         return ranges
 
     def memory_rules(self) -> dict[bytes, BucketRules]:
-        """The rules of the buckets with the engine `memory`, by prefix."""
+        """Returns the rules of each bucket with the engine `memory`, by the prefix of its row keys."""
         return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.evicts}
 
     def __iter__(self) -> Iterator[Bucket]:
@@ -221,15 +244,17 @@ class BucketCatalog:
         return self._buckets.get(number)
 
     def find(self, label: str) -> Bucket | None:
-        """By name or number."""
+        """Returns the bucket with this name, or with this number as text if it has no name. Returns None if there is no such
+        bucket.
+        """
         return next((bucket for bucket in self._buckets.values() if bucket.label == label), None)
 
 
 def context_key(number: int, key: bytes) -> bytes:
-    """The name of a key in causal contexts, by the number of its bucket."""
+    """Returns the bytes that tie a causal context to a key: the key, preceded by the bucket's number unless that is 0."""
     return number.to_bytes(BUCKET_NUMBER_BYTES, "big") + key if number else key
 
 
 def code_of(row_key: bytes) -> int:
-    """The `code` of a row key's bucket."""
+    """Returns the `Bucket.code` of the bucket that a row key belongs to: its number, shifted left by CODE_SHIFT."""
     return int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big") << CODE_SHIFT

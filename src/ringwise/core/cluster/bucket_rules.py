@@ -61,7 +61,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_.-]{0,63}")
 
 
 class NeedsEmpty(ChangeRefused):
-    """Only an empty bucket can take these rules."""
+    """Refuses a change of rules that only an empty bucket can take."""
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -84,22 +84,27 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def find(document: Document, label: str) -> BucketRules | None:
-    """The bucket of that name or number."""
+    """Returns the rules of the bucket with this name or number, or None if there is no such bucket."""
     return next((rules for rules in document.all_buckets() if rules.label == label), None)
 
 
 def is_name(label: str) -> bool:
-    """Whether a bucket may have this name. A number is no name."""
+    """Returns whether the text is a valid name for a bucket. A number is not."""
     return _NAME.fullmatch(label) is not None
 
 
 def is_label(label: str) -> bool:
-    """Whether it is such a name, or one of the numbers that are always there."""
+    """Returns whether the text is a valid name for a bucket, or one of the numbers 0 to 15 of the buckets that always exist."""
     return is_name(label) or label in map(str, range(NUMBERED_BUCKETS))
 
 
 def create(document: Document, name: str, settings: Settings) -> Document | None:
-    """Adds a bucket. None if there is one of that name with the same rules."""
+    """Returns the next topology document, with a new bucket. Returns None if a bucket of that name already has these
+    settings.
+
+    Raises ChangeRefused if the name or the settings are invalid, the bucket exists with other rules, or there are too many
+    buckets.
+    """
     if not is_name(name):
         raise ChangeRefused(
             "a bucket's name has 1 to 64 of a-z, 0-9, '_', '-', '.', and begins with a letter; "
@@ -127,7 +132,10 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
 
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
-    """The rules of a new incarnation: the defaults of its engine, and then the settings."""
+    """Returns a bucket's rules with the settings applied. A new engine, or becoming grouped, first brings its own defaults.
+
+    Raises ChangeRefused if the resulting rules are invalid.
+    """
     if settings.grouped and not is_grouped(rules.number):
         rules = structs.replace(rules, conditions="ordered", r=rules.r or STRONG.name, w=rules.w or STRONG.name)
     engine = settings.engine if settings.engine in ENGINES else rules.engine
@@ -144,7 +152,11 @@ def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
 
 
 def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Document:
-    """The bucket is new, so its slots are empty, and their owners can be chosen at once."""
+    """Returns the next topology document, in which a new bucket has a number and a range of slots of its own.
+
+    The slots are empty, so their owners are chosen at once, without moves. Raises ChangeRefused if no range is free, while
+    other slots move, or while several owners of a slot are being filled.
+    """
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
     taken = {own_range(rules.number) for rules in document.buckets}
@@ -173,7 +185,11 @@ def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Do
 
 
 def change(document: Document, label: str, settings: Settings, is_empty: bool = False) -> Document | None:
-    """Changes the rules of a bucket. None if it has them already. Raises NeedsEmpty, unless the caller has found it empty."""
+    """Returns the next topology document, in which a bucket has the new settings, or None if it has them already.
+
+    Some changes, such as another engine, need an empty bucket. They raise NeedsEmpty unless the caller has checked that, and
+    passes `is_empty`. Invalid settings raise ChangeRefused.
+    """
     rules = _existing(document, label)
     _check_datacenters(document, settings.n)
     changed = _new_rules(rules, settings)
@@ -207,7 +223,11 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
 
 
 def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRules) -> Document:
-    """Changes N. The owners of a cluster that holds data follow by moves."""
+    """Returns the next topology document, in which a bucket has the rules `changed`, with another number of copies (N).
+
+    If the cluster holds data, the slots get their new owners later, by moves. Raises ChangeRefused if the bucket follows the
+    N of bucket 0, or a change of the members is under way.
+    """
     if copies_decided_by(rules.number) != rules.number:
         raise ChangeRefused(
             f"bucket {rules.label} has the N of bucket 0: change that one, or create another bucket with the N that you need"
@@ -235,12 +255,17 @@ def _check_datacenters(document: Document, n: Copies | None) -> None:
 
 
 def copies_decided_by(number: int) -> int:
-    """The bucket whose N this one has: itself if it has slots of its own, else bucket 0."""
+    """Returns the number of the bucket whose N applies to this bucket: its own number if it has its own slots, and otherwise
+    0.
+    """
     return 0 if own_range(number) is None else number
 
 
 def drop(document: Document, label: str) -> Document:
-    """Removes a bucket. All its rows are void (T5)."""
+    """Returns the next topology document, without the bucket. All rows of the bucket become void (T5).
+
+    Raises ChangeRefused for an unknown bucket, and for the buckets 0 to 15.
+    """
     rules = _existing(document, label)
     if rules.is_numbered:
         raise ChangeRefused(f"bucket {label} is always there; FLUSHDB empties it")
@@ -248,12 +273,14 @@ def drop(document: Document, label: str) -> Document:
 
 
 def flush_all(document: Document) -> Document:
-    """Gives every bucket its next incarnation."""
+    """Returns the next topology document, in which every bucket is empty, because it has its next incarnation."""
     return with_rules(document, [next_incarnation(rules) for rules in document.all_buckets()])
 
 
 def level_of(rules: BucketRules, default: Level = QUORUM) -> Level:
-    """The level of operations that name none. `default` has R or W if the rules name only one of them."""
+    """Returns the bucket's consistency level for operations that name none. `default` supplies R or W where the rules have
+    none.
+    """
     return Level.of((rules.r or default.name).encode(), (rules.w or default.name).encode())
 
 
@@ -265,7 +292,7 @@ def _existing(document: Document, label: str) -> BucketRules:
 
 
 def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
-    """The rules with these settings. Raises ChangeRefused if they are not possible."""
+    """Returns the rules with each setting applied that is not None. Raises ChangeRefused if the resulting rules are invalid."""
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
     is_one_group = changes.pop("grouped", is_grouped(rules.number))
     changed = structs.replace(rules, **changes)

@@ -40,7 +40,10 @@ class Preview(NamedTuple):
 
 
 def requested_change(document: Document) -> RequestedChange:
-    """What the members are changing to. Nothing, if no change is under way or it was aborted."""
+    """Returns which members are joining, leaving, being removed or changing their weight.
+
+    The result is empty if no change is under way, or the change was aborted.
+    """
     change = RequestedChange([], [], [], {})
     before = dict(document.settled)
     for member in document.members if before else ():
@@ -56,7 +59,7 @@ def requested_change(document: Document) -> RequestedChange:
 
 
 def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
-    """The slots of each member: now, and after all planned moves."""
+    """Returns two counts of the slots that each member owns: now, and after all planned moves."""
     now = Counter[NodeId]()
     planned = Counter[NodeId]()
     for number, count in document.route_sizes.items():
@@ -67,7 +70,11 @@ def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
 
 
 def preview(document: Document, added: int, leaving: Iterable[str], weights: Iterable[tuple[str, float]]) -> Preview:
-    """Plans a change without making it. Takes about a second. Raises ChangeRefused where the change itself would be refused."""
+    """Returns what would move if `added` new members joined, the named members left, and the weights changed. It changes
+    nothing.
+
+    It takes about a second, and raises ChangeRefused where the change itself would be refused.
+    """
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet, so no slot would have to move")
     changed = document
@@ -82,12 +89,15 @@ def preview(document: Document, added: int, leaving: Iterable[str], weights: Ite
 
 
 def preview_regrouping(document: Document) -> Preview:
-    """As `preview`, for regrouping.py."""
+    """Returns what `ringwise regroup` would move, without changing anything. Raises ChangeRefused if it would be refused."""
     return _compare(document, document, regrouped_owners(document))
 
 
 def _compare(document: Document, changed: Document, after: Owners) -> Preview:
-    """`changed` has the members after the change, and those that leave."""
+    """Returns the moves and figures that lead from the owners in `document` to the owners `after`.
+
+    `changed` is a document with the members after the change, in which leaving members have the weight 0.
+    """
     present, members = ([member for member in each.members if member.weight] for each in (document, changed))
     before = document.owners()
     names = {member.id: member.name for member in changed.members}
@@ -113,7 +123,10 @@ def _compare(document: Document, changed: Document, after: Owners) -> Preview:
 
 
 def _new_member(document: Document, number: int) -> Member:
-    """A member like the others: on their machine if all share one, and otherwise on its own, in the rack with the fewest."""
+    """Returns an imaginary new member for a preview, in the rack that has the fewest members.
+
+    It is on the members' host if they all share one, and otherwise on a host of its own.
+    """
     members = document.members
     racks = Counter((member.dc, member.rack) for member in members)
     dc, rack = min(racks, key=lambda each: (racks[each], each))

@@ -16,12 +16,12 @@ UNNAMED = "default"
 
 
 def label_of(datacenter: str) -> str:
-    """What people call a data centre."""
+    """Returns the name of a data centre for people: "default" for the unnamed data centre, and otherwise its name."""
     return datacenter or UNNAMED
 
 
 def datacenter_named(label: str) -> str:
-    """What the topology document calls a data centre."""
+    """Returns the name that the topology document uses for a data centre: "" for "default", and otherwise the label itself."""
     return "" if label == UNNAMED else label
 
 
@@ -30,17 +30,20 @@ def copies_in(n: Copies, datacenter: str) -> int:
 
 
 def least_copies(n: Copies) -> int:
-    """How many copies a key has at least in all data centres together, if there are enough members."""
+    """Returns the fewest copies that this N gives a key in the whole cluster, provided that there are enough members.
+
+    A plain number applies to every data centre, so it is the result. Numbers for named data centres are added up.
+    """
     return n if isinstance(n, int) else sum(n.values())
 
 
 def copies_text(n: Copies) -> str:
-    """`3`, or `eu=3,us=2`."""
+    """Formats N, the number of copies, as `3`, or for named data centres as `eu=3,us=2`."""
     return str(n) if isinstance(n, int) else ",".join(f"{label_of(name)}={count}" for name, count in n.items())
 
 
 def parse_copies(text: str) -> Copies:
-    """Reads `3`, `eu=3,us=2` or `{"eu": 3, "us": 2}`. Raises ValueError."""
+    """Parses N, the number of copies, from `3`, `eu=3,us=2` or `{"eu": 3, "us": 2}`. Raises ValueError for any other text."""
     try:
         if text.startswith("{"):
             counts = msgspec.json.decode(text, type=dict[str, int])

@@ -52,7 +52,7 @@ class TopologyDamaged(Exception):
 
 
 class Member(msgspec.Struct, array_like=True, frozen=True):
-    """A node: its name belongs to the id of its data directory (T3)."""
+    """A node of the cluster, with its addresses, weight and location. Its name is tied to the id of its data directory (T3)."""
 
     name: str  # empty in the request of a node that has no name yet: join() gives it one
     id: NodeId
@@ -69,12 +69,12 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def public_host(self) -> str:
-        """The host that clients are told."""
+        """Returns the host at which clients should reach this member."""
         return self.client_host or self.host
 
     @property
     def address(self) -> tuple[str, int]:
-        """Returns where its peers reach it."""
+        """Returns the host and port at which other nodes reach this member."""
         return self.host, self.peer_port
 
 
@@ -102,34 +102,39 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def evicts(self) -> bool:
-        """Whether owners may drop keys to stay within `max_mb` (S7)."""
+        """Returns whether the bucket has the engine `memory`, so that its owners may drop keys to stay within `max_mb` (S7)."""
         return self.engine == MEMORY
 
     @property
     def flushes(self) -> int:
-        """How often the bucket was emptied."""
+        """Returns how often the bucket has been emptied."""
         return (self.incarnation & FLUSHES_MASK) - 1
 
     @property
     def is_numbered(self) -> bool:
-        """Whether it is one of the buckets 0 to 15. One with an N of its own has another number, and the old one as its name."""
+        """Returns whether clients know this bucket as one of the buckets 0 to 15.
+
+        If such a bucket has got slots of its own, it has another `number`, and its old number as its `name`.
+        """
         return self.label.isdigit()
 
     @property
     def label(self) -> str:
-        """What people call the bucket."""
+        """Returns the bucket's name, or its number as text if it has no name."""
         return self.name or str(self.number)
 
 
 class Route(NamedTuple):
-    """What becomes of a slot (T4)."""
+    """The current owners of a slot, the lists of owners that it will go through, and the phase of its next move (T4)."""
 
     lists: tuple[PreferenceList, ...]  # the present one, and then those that follow one after another
     phase: int = PLANNED  # of the next move
 
     @property
     def present(self) -> Route:
-        """The part that decides which nodes store the slot now."""
+        """Returns the route cut down to what decides where the slot is stored now: the current owners, and the next if a move
+        has begun.
+        """
         count = 1 if self.phase == PLANNED else 2
         return self if len(self.lists) == count else Route(self.lists[:count], self.phase)
 
@@ -151,7 +156,7 @@ class Table(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Changes:
-    """By slot: the epoch that last changed its owners. Documents have runs: (number of slots, epoch)."""
+    """Maps each slot to the epoch that last changed its owners. It is built from runs of (number of slots, epoch)."""
 
     def __init__(self, runs: Sequence[tuple[int, int]]) -> None:
         self._runs = runs
@@ -164,7 +169,7 @@ class Changes:
 
     @cached_property
     def _ends(self) -> list[int]:
-        """The first slot behind each run."""
+        """Returns, for each run, the number of the first slot after it."""
         return list(accumulate([count for count, _ in self._runs]))
 
 
@@ -178,7 +183,7 @@ class Former(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def story(self) -> str:
-        """What has become of it, for people."""
+        """Returns a sentence for people that says how and at which epoch this node ceased to be a member."""
         ends = {
             REPLACED: "was replaced by another data directory",
             REMOVED: "was removed from the cluster",
@@ -189,7 +194,7 @@ class Former(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Library(msgspec.Struct, array_like=True, frozen=True):
-    """Functions in Lua (server/commands/functions.py)."""
+    """A library of Lua functions, as FUNCTION LOAD stores it (server/commands/functions.py)."""
 
     name: bytes
     code: bytes
@@ -197,7 +202,7 @@ class Library(msgspec.Struct, array_like=True, frozen=True):
 
 
 class User(msgspec.Struct, array_like=True, frozen=True):
-    """A user of clients (server/access/)."""
+    """An ACL user, with its rules (server/access/)."""
 
     name: bytes
     rules: tuple[bytes, ...]  # as ACL LIST shows them
@@ -205,14 +210,17 @@ class User(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
-    """The members, the owners and the rules in one epoch. `dict` makes room for the cached properties."""
+    """The topology document of one epoch: the cluster's members, the owners of each slot, and the rules of the buckets.
+
+    It is immutable. `dict=True` makes room for the cached properties.
+    """
 
     format: int
     cluster: bytes
     epoch: int
     formed: bool
     members: list[Member]  # in the order they joined
-    voters: list[NodeId]  # decide the next document (T3)
+    voters: list[NodeId]  # the members that decide on the next document (T3)
     buckets: list[BucketRules]  # by number; 0 is the default bucket
     table: Table
     lost: list[NodeId] = []  # an operator has declared their data lost, so an empty node may take their place
@@ -223,7 +231,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     settled: list[tuple[NodeId, float]] = []
     unplanned: bool = False  # members or weights have changed since the last plan
     planned_moves: int = 0  # in the last plan; `moves_left` counts those that are left
-    copy_keys_per_s: int = 0  # that a node copies when slots move; 0: as its settings say
+    copy_keys_per_s: int = 0  # how fast a node copies when slots move; 0: as its settings say
     # How many buckets have had each range of own slots: gives the next one a number that none had before.
     own_named: list[int] = []
     # While N changes: the number of each bucket with an N of its own, and this N before, to which `abort` returns.
@@ -241,7 +249,11 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @staticmethod
     def decode(data: bytes) -> Document:
-        """Raises TopologyTooNew or TopologyDamaged."""
+        """Decodes a topology document, and checks that it is consistent.
+
+        Raises TopologyTooNew if its format is newer than this version knows, and TopologyDamaged if the bytes are no valid
+        document.
+        """
         try:
             document_format = _head_decoder.decode(data).format
             if document_format > FORMAT:
@@ -266,22 +278,29 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return document
 
     def successor(self, **changes: Any) -> Document:
-        """The document of the next epoch, with these fields changed. It has at least the format of the version before."""
+        """Returns a copy of this document with the next epoch and the given fields changed.
+
+        Unless `format` is given, the format is raised to at least that of the previous release.
+        """
         changes.setdefault("format", max(self.format, FORMAT_BEFORE))
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
 
     @property
     def takes_writes(self) -> bool:
-        """Under an older format, a member may still run a version that would misread the records of this one (T6)."""
+        """Returns whether owners may apply writes: the cluster is formed, and has at least the format of the previous
+        release.
+
+        Under an older format, a member may still run a version that would misread the records of this version (T6).
+        """
         return self.formed and self.format >= FORMAT_BEFORE
 
     def allows(self, feature: Format) -> bool:
-        """Whether all members know the feature, so that nodes may send and store what came with it (T6)."""
+        """Returns whether all members know the feature, so that nodes may send and store what it has introduced (T6)."""
         return self.format >= feature
 
     @property
     def replicas(self) -> Copies:
-        """N of all buckets that have none of their own."""
+        """Returns N, the number of copies, of bucket 0 and of all buckets that have no N of their own."""
         return self.buckets[0].n
 
     @cached_property
@@ -298,7 +317,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def empty_joiners(self) -> set[NodeId]:
-        """The members that are joining, and serve no slot yet. They are no fallback nodes, so no write rests on them (T4)."""
+        """Returns the ids of the members that are joining, and serve no slot yet.
+
+        They are not used as fallback nodes, so no acknowledged write depends on them (T4).
+        """
         before = dict(self.settled)
         joining = {each.id for each in self.members if before and each.weight and each.id not in before}
         for number in self.used_numbers if joining else ():
@@ -307,17 +329,22 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return joining
 
     def may_be_fallback(self, member: Member) -> bool:
-        """Whether the member may take the place of an owner (R2). One that leaves takes no new data."""
+        """Returns whether the member may take writes in place of an owner that is down (R2).
+
+        A member that is leaving may not, and neither may a joining member that serves no slot yet.
+        """
         return member.weight > 0 and member.id not in self.empty_joiners
 
     @property
     def waits_for_survivors(self) -> list[Member]:
-        """Those of `survivors` that are still members."""
+        """Returns the members that still have to share their records with the other surviving owners, after owners were
+        removed (T7).
+        """
         waiting = set(self.survivors) - self.former_ids
         return [member for member in self.members if member.id in waiting]
 
     def copies(self, n: Copies) -> int:
-        """How many copies this N means in all data centres together."""
+        """Returns how many copies of a key the setting `n` asks for, summed over all data centres that have members."""
         return sum(copies_in(n, datacenter) for datacenter in self.datacenters)
 
     def member(self, node: NodeId) -> Member | None:
@@ -327,7 +354,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return len(self.voters) // 2 + 1
 
     def lists(self) -> list[PreferenceList]:
-        """The distinct preference lists."""
+        """Returns the distinct preference lists of the table, as tuples of node ids."""
         ids = [member.id for member in self.members]
         owners = tuple(map(ids.__getitem__, indexes(b"".join(self.table.lists))))
         ends = accumulate([len(raw) // 2 for raw in self.table.lists], initial=0)
@@ -335,39 +362,44 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def routes(self) -> tuple[Route, ...]:
-        """The distinct routes: first those of slots that do not move, which have one list."""
+        """Returns the distinct routes of the slots: first a route for each preference list, and then the routes of moving
+        slots.
+        """
         lists = self.lists()
         moving = [Route(tuple(map(lists.__getitem__, each.lists)), each.phase) for each in self.table.routes]
         return (*(Route((nodes,)) for nodes in lists), *moving)
 
     @cached_property
     def numbers(self) -> tuple[int, ...]:
-        """By slot: the index of its route in `routes`."""
+        """Returns, for each slot, the index of its route in `routes`."""
         return _route_numbers(self.table.slots)[0]
 
     @cached_property
     def used_numbers(self) -> set[int]:
-        """The indexes of the routes that slots have."""
+        """Returns the indexes into `routes` that at least one slot uses."""
         return _route_numbers(self.table.slots)[1]
 
     @cached_property
     def route_sizes(self) -> Counter[int]:
-        """How many slots have each route, by its index."""
+        """Returns how many slots use each route, by the route's index in `routes`."""
         return Counter(self.numbers)
 
     def owners(self) -> list[PreferenceList]:
-        """By slot: its preference list. Equal lists are the same tuple object."""
+        """Returns the current preference list of each slot. Equal lists are the same tuple object."""
         present = [route.lists[0] for route in self.routes]
         return list(map(present.__getitem__, self.numbers))
 
     def moves_left(self) -> int:
-        """The number of moves until each slot has its last list."""
+        """Returns how many moves remain until every slot has its planned owners. A move is one change of one slot's owners."""
         if not self.table.routes:
             return 0
         return sum(count * (len(self.routes[number].lists) - 1) for number, count in self.route_sizes.items())
 
     def all_buckets(self) -> list[BucketRules]:
-        """By number. A numbered bucket is stored only if its rules are not the default."""
+        """Returns the rules of all buckets, sorted by number.
+
+        That includes the buckets 0 to 15 with default rules, which the document does not store.
+        """
         replicas = self.replicas
         names = {stored.name for stored in self.buckets}
         rules = {
@@ -377,11 +409,11 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return [rules[number] for number in sorted(rules)]
 
     def rules(self, number: int) -> BucketRules | None:
-        """The rules of a bucket, None if there is no such bucket."""
+        """Returns the rules of the bucket with this number, or None if there is no such bucket."""
         return next((rules for rules in self.all_buckets() if rules.number == number), None)
 
     def bucket(self, number: int) -> BucketIncarnation:
-        """The present incarnation of a bucket that exists."""
+        """Returns the number and current incarnation of a bucket, from which its row keys are built. The bucket must exist."""
         rules = self.rules(number)
         assert rules is not None
         return BucketIncarnation(number, rules.incarnation)
@@ -391,17 +423,17 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return Changes(self.table.changed)
 
     def changed(self) -> list[int]:
-        """By slot: the epoch of the last change of its owners."""
+        """Returns, for each slot, the epoch in which its owners last changed."""
         return list(self.changes)
 
 
 def names_of(members: Iterable[Member]) -> str:
-    """Returns their names for a message."""
+    """Returns the members' names, joined by commas, for a message."""
     return ", ".join(member.name for member in members)
 
 
 def indexes(raw: bytes) -> tuple[int, ...]:
-    """Decodes u16 numbers."""
+    """Decodes a sequence of big-endian 16-bit unsigned integers."""
     return struct.unpack(f">{len(raw) // 2}H", raw)
 
 
@@ -412,12 +444,14 @@ def _route_numbers(raw: bytes) -> tuple[tuple[int, ...], set[int]]:
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
-    """Encodes u16 numbers."""
+    """Encodes the numbers as big-endian 16-bit unsigned integers."""
     return struct.pack(f">{len(numbers)}H", *numbers)
 
 
 def epoch_of(data: bytes) -> int:
-    """The epoch of an encoded document. Raises TopologyDamaged."""
+    """Returns the epoch of an encoded topology document without decoding the rest. Raises TopologyDamaged if it is no
+    document.
+    """
     try:
         return _head_decoder.decode(data).epoch
     except MALFORMED as error:

@@ -58,7 +58,7 @@ class ChangeRefused(Exception):
 
 
 def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules] = (BucketRules(),)) -> Document:
-    """Document 1: one member, and the cluster is not formed yet (T3)."""
+    """Returns the topology document of epoch 1, for a new cluster that has one member and is not formed yet (T3)."""
     buckets = sorted(buckets, key=lambda rules: rules.number)
     empty = Document(FORMAT, cluster, 0, False, [], [], buckets, Table([b""], bytes(2 * SLOTS), [(SLOTS, 0)]))
     member = _with_name(empty, member)
@@ -67,15 +67,18 @@ def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules
 
 
 def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> Document | None:
-    """Adds a member while the cluster is forming, or stores the new address of a member.
+    """Returns the next topology document, in which a node has joined or a member has a new address. Returns None if nothing
+    changes.
 
-    If a node has the name of a member and another id, the member's directory was lost. While the cluster is forming, the node
-    replaces the member if it has the same address, because then the old process cannot be running. Another address means that
-    two nodes have the same name by mistake. In a formed cluster, the member has to be declared lost first (`declare_lost`).
+    A node with the name of a member, but another id, stands for a lost directory. While the cluster is forming, it replaces
+    the member if it has the same address, because the old process cannot be running then. Another address means that two
+    nodes have the same name by mistake. In a formed cluster, the member must first be declared lost (`declare_lost`). Such
+    conflicts raise ChangeRefused.
 
-    A member without a name gets one here. Paxos decides on the document, so the name is unique.
+    A node without a name gets one here, which is unique because Paxos decides on the document.
 
-    While the cluster is forming, a newcomer takes other `waiting` ones along, because each document needs a plan of all slots.
+    While the cluster is forming, the `waiting` nodes join in the same document, because each document needs a plan of all
+    slots.
     """
     member = _with_name(document, member)
     _check(member)
@@ -125,9 +128,10 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
 
 
 def raise_format(document: Document) -> Document | None:
-    """Lets the next documents have everything that this version knows (T6).
+    """Returns the next topology document with a newer format, or None if it already has this version's format (T6).
 
-    An older document first gets the format of the version before, which does not wait for members that are down.
+    A document that is older than the previous release first gets that release's format, which does not wait for members that
+    are down.
     """
     if document.format < FORMAT_BEFORE:
         return document.successor()
@@ -139,12 +143,18 @@ def raise_format(document: Document) -> Document | None:
 
 
 def form(document: Document) -> Document | None:
-    """The same table as `formed`, in a format that this version writes under: from now on owners apply writes (T3, T6)."""
+    """Returns the next topology document, marked as formed so that owners apply writes, or None if they already do (T3).
+
+    The owners stay the same. The format is raised to one under which this version may write (T6).
+    """
     return None if document.takes_writes else document.successor(formed=True)
 
 
 def flush(document: Document, number: int) -> Document:
-    """Gives a bucket its next incarnation. All rows of earlier ones are void (T5)."""
+    """Returns the next topology document, in which the bucket is empty, because it has its next incarnation (T5).
+
+    All rows of earlier incarnations are void. Raises ChangeRefused if the bucket was dropped.
+    """
     rules = document.rules(number)
     if rules is None:
         raise ChangeRefused("this bucket was dropped meanwhile")
@@ -158,20 +168,26 @@ def next_incarnation(rules: BucketRules) -> BucketRules:
 
 
 def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
-    """The next document, with these rules of buckets."""
+    """Returns the next topology document, with these buckets' rules added or replaced."""
     rules = {each.number: each for each in (*document.buckets, *changed)}
     return document.successor(buckets=[rules[number] for number in sorted(rules)])
 
 
 def bootstrapped(document: Document, node: NodeId) -> Document | None:
-    """The member has all data of its slots, so it is an ordinary owner now."""
+    """Returns the next topology document, in which a replacement node that has copied all its data is an ordinary owner.
+
+    Returns None if the node is not bootstrapping.
+    """
     if node not in document.bootstrapping:
         return None
     return document.successor(bootstrapping=_without(document.bootstrapping, node))
 
 
 def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
-    """Refuses if another owner of their slots is being filled. With two empty owners, a majority could lack a write (T4)."""
+    """Raises ChangeRefused if a node that shares a slot with the `lost` members is itself still being filled with data.
+
+    With two empty owners, a majority could lack an acknowledged write (T4).
+    """
     filling = set(document.bootstrapping).difference(lost)
     if filling:
         lists = (set(owners) for number in document.used_numbers for owners in document.routes[number].lists)
@@ -185,10 +201,12 @@ def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
 
 
 def _replace(document: Document, old: Member, member: Member) -> Document:
-    """Gives a node with an empty directory the place of a lost member: its slots, weight, labels, and seat as voter.
+    """Returns the next topology document, in which an empty node has the slots, weight, rack and vote of the lost member
+    `old`.
 
-    The table refers to members by index, so it stays as it is. The new epoch in `changed` makes owners refuse frames from nodes
-    that do not know the document yet (T5).
+    The table refers to members by index, so its lists stay as they are. The slots get the new epoch in `changed`, which makes
+    owners refuse frames from nodes that do not know the document yet (T5). Raises ChangeRefused while slots move, or another
+    owner of these slots is being filled.
     """
     check_no_bootstrap(document, [old.id])
     if document.table.routes:
@@ -215,7 +233,10 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 
 
 def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:
-    """Adds those that share no id, name or address with a member. For the others, a `join` of their own has the answer."""
+    """Returns `members` plus each waiting node that is valid, and shares no id, name or address with a member.
+
+    The other waiting nodes get their answer from their own call of `join`.
+    """
     for each in waiting:
         new = _with_name(msgspec.structs.replace(document, members=members), each)
         collides = any(old.id == new.id or old.name == new.name or old.address == new.address for old in members)
@@ -236,9 +257,11 @@ def _check_room(members: Sequence[Member], newcomer: Member) -> None:
 
 
 def _with_name(document: Document, member: Member) -> Member:
-    """Names a member that has no name: as the document calls its id, or as a member whose place it can take
-    (the one at its address first, then a lost one, best of its host and rack), or else the first of
-    n1, n2, n3 … that is free."""
+    """Returns the member with a name, choosing one if it has none.
+
+    The first of these applies: the name that the document has for its id; the name of the member at its address; the name of
+    a lost member in its data centre, preferably of its host and rack; the first free name of n1, n2, n3 …
+    """
     if member.name:
         return member
     members = document.members
@@ -254,7 +277,7 @@ def _with_name(document: Document, member: Member) -> Member:
 
 
 def _with_labels(member: Member, old: Member) -> Member:
-    """The member with the weight and the labels that the table was planned for."""
+    """Returns `member` with the weight and rack of `old`, for which the table of owners was planned."""
     return msgspec.structs.replace(member, weight=old.weight, rack=old.rack)
 
 
@@ -272,13 +295,19 @@ def _check(member: Member) -> None:
 
 
 def change_members(document: Document, members: list[Member], **changes: Any) -> Document:
-    """The next document of a formed cluster, with other members or weights. The slots follow by moves (slot_moves.py)."""
+    """Returns the next topology document of a formed cluster, with other members or weights, and with any further `changes`.
+
+    It remembers the earlier weights for `abort`. The owners stay as they are, until slot_moves.py plans the moves.
+    """
     settled = document.settled or [(member.id, member.weight) for member in document.members]
     return document.successor(members=members, settled=settled, unplanned=True, **changes)
 
 
 def with_planned_table(document: Document, members: list[Member]) -> Document:
-    """The next document with these members and a new table. While the cluster is forming, there are no data to move."""
+    """Returns the next topology document with these members, and with owners and voters chosen anew.
+
+    It is only for a cluster that is still forming, and so has no data to move.
+    """
     owners = plan_owners(document, members, None)
     pairs = zip(owners, document.owners(), document.changed(), strict=True)
     changed = [since if new == old else document.epoch + 1 for new, old, since in pairs]
@@ -292,7 +321,10 @@ def plan_owners(
     present: Sequence[PreferenceList] | None,
     planner: Callable[[Sequence[Member], Copies, Sequence[PreferenceList] | None, int], list[PreferenceList]] = plan,
 ) -> list[PreferenceList]:
-    """By slot: the owners that it should have, with these members. `present`: those that have the data, if there are any."""
+    """Returns the owners that each slot should have with these members, including the slots of buckets that have their own.
+
+    `present` lists the owners that have the data now, so that few slots move. It is None if there are no data.
+    """
     owners = planner(members, document.replicas, present and present[:SLOTS], SLOTS)
     copies = {own_range(rules.number): rules.n for rules in document.buckets}
     for own, first in enumerate(range(SLOTS, len(document.numbers), OWN_SLOTS)):
@@ -302,7 +334,7 @@ def plan_owners(
 
 
 def make_table(members: Sequence[Member], owners: Sequence[PreferenceList], changed: Sequence[int]) -> Table:
-    """A table without moves, from columns by slot: owners, and the epoch of their last change."""
+    """Returns a table in which no slot moves, from each slot's owners and the epoch in which they last changed."""
     number = {nodes: index for index, nodes in enumerate(dict.fromkeys(owners))}
     return make_table_of_routes(
         members, [Route((nodes,)) for nodes in number], list(map(number.__getitem__, owners)), changed
@@ -312,8 +344,10 @@ def make_table(members: Sequence[Member], owners: Sequence[PreferenceList], chan
 def make_table_of_routes(
     members: Sequence[Member], routes: Sequence[Route], numbers: Sequence[int], changed: Sequence[int]
 ) -> Table:
-    """A table from routes, and columns by slot: the index of its route, and the epoch of its last change. Routes that no slot has
-    are left out."""
+    """Packs routes into a table for the topology document, leaving out the routes that no slot uses.
+
+    For each slot, `numbers` has the index of its route, and `changed` the epoch in which its owners last changed.
+    """
     used = list(dict.fromkeys(routes[number] for number in sorted(set(numbers))))
     lists = list(dict.fromkeys(nodes for route in used for nodes in route.lists))
     index_of = {nodes: index for index, nodes in enumerate(lists)}

@@ -14,7 +14,7 @@ IsUp = Callable[[NodeId], bool]
 
 
 def is_first(owners: tuple[NodeId, ...], me: NodeId, is_up: IsUp) -> bool:
-    """Whether `me` is the first live one of these owners."""
+    """Returns whether `me` is the first of these owners that is up. `me` always counts as up."""
     # hot path
     for owner in owners:
         if owner == me or is_up(owner):

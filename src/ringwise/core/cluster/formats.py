@@ -21,9 +21,7 @@ class Format(IntEnum):
     MARKS = 16  # 0.8.0: a directory has disk marks, which a node of an older release would not keep up to date (T9)
     KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, which `ringwise undo` brings back (S13)
     ABANDONED_WRITES = 17  # 0.9.0: a node tells an owner for which forwarded operations it still waits (R22)
-    AMENDED_COPIES = (
-        17  # 0.9.0: the owners amend a large copy whose source has changed, instead of taking it anew (V11)
-    )
+    AMENDED_COPIES = 17  # 0.9.0: owners amend a large copy whose source has changed, and do not take it anew (V11)
     BULK_ROWS = 17  # 0.9.0: a donor sends the rows of its slots as they are stored (T4)
     NAMED_SLOTS = 17  # 0.9.0: members tell each other which slots their maps for cluster clients give them (R9)
     PART_HASHES = 17  # 0.9.0: owners compare the parts of a large Merkle leaf by their hashes (R5)

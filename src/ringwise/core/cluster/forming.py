@@ -21,13 +21,16 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Forming:
-    """The operations of this node that wait for a formed document, in their order."""
+    """Holds back this node's operations, in order, until the cluster is formed and the node knows that it may serve.
+
+    A cluster is *formed* when its members have agreed on the owners. The first write proposes that.
+    """
 
     def __init__(self, paxos: Paxos, topology: Topology, config: NodeConfig, now: TurnClock) -> None:
         self._topology = topology
         self._is_dialing = self._is_proposing = False
         self._imposed_epoch = 0
-        self.holds_reads = self.holds_writes = False  # they have to `wait`
+        self.holds_reads = self.holds_writes = False  # whether new reads, and new writes, have to call `wait`
         self._paxos = paxos
         self._config = config
         self._now = now
@@ -36,18 +39,25 @@ class Forming:
         self.resume()
 
     def set_dialing(self, is_dialing: bool) -> None:
-        """Whether this node has still to try its links to some members."""
+        """Records whether this node has yet to try its links to some members. Operations wait until it has tried all links."""
         self._is_dialing = is_dialing
         self.resume()
 
     def observe_epoch(self, epoch: int) -> None:
-        """A member has the document of this epoch."""
+        """Notes a member's epoch. If the epoch is so far ahead that it was imposed without a vote, operations wait for that
+        document.
+
+        This node may have been removed in it (T8).
+        """
         if self._topology.epoch and epoch >= self._topology.epoch + IMPOSED_EPOCHS // 2:
             self._imposed_epoch = epoch
             self.resume()
 
     def wait(self, operation: Callable[[], None], sink: Sink, index: int) -> None:
-        """Runs the operation once the document is formed, or tells the sink why it cannot be."""
+        """Queues an operation until the node may serve, and proposes to form the cluster if that is needed.
+
+        If the queue is full or the proposal fails, the error goes to `sink` under `index`.
+        """
         if len(self.waiting) >= self._config.forming_queue_max:
             sink.failed(index, Overloaded("forming", self._config.forming_queue_max))
             return
@@ -59,7 +69,9 @@ class Forming:
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
-        """Runs the waiting operations if they may, before newer ones can overtake them."""
+        """Works out again whether reads and writes must wait. If reads need not, it runs the queued operations, before newer
+        ones can.
+        """
         is_unformed = bool(self._topology.epoch) and not self._takes_writes
         self.holds_reads = self.is_unsure or (is_unformed and self._is_proposing)
         self.holds_writes = self.is_unsure or is_unformed
@@ -71,7 +83,7 @@ class Forming:
             operation()  # A write waits again if the document is not formed.
 
     def fail_waiting(self, error: NotReady) -> None:
-        """Ends the operations that wait with this error."""
+        """Fails all queued operations with this error."""
         waiting = self.waiting
         self.waiting = []
         self.resume()
@@ -80,7 +92,10 @@ class Forming:
 
     @property
     def is_unsure(self) -> bool:
-        """Returns whether this node may be a copy, or no member any more. Changes of the topology then have to `wait`, too."""
+        """Returns whether this node cannot yet rule out that it runs on a copied directory, or was removed from the cluster.
+
+        Changes of the topology then have to wait, as reads and writes do.
+        """
         epoch = self._topology.epoch
         return bool(epoch) and (self._is_dialing or epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch)
 

@@ -34,7 +34,9 @@ class _Vote(NamedTuple):
 
 
 class Joining:
-    """The requests and votes of one empty node."""
+    """Decides whom an empty node asks for admission, and whether it founds a new cluster because the other empty nodes vote
+    for it.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -45,7 +47,11 @@ class Joining:
         self._votes: dict[tuple[str, int], _Vote] = {}  # by address, so that a node that is emptied again counts once
 
     def observe(self, seeds: Sequence[NodeId], callers: Sequence[NodeId], now_ms: float) -> None:
-        """Who answers at each seed, and at the address of each caller, now. b"" stands for nobody."""
+        """Records which node answers at each seed address, and at the address of each member that has dialled this node
+        (`callers`).
+
+        An id of b"" means that nobody answers there. Votes that have expired are dropped.
+        """
         self._seeds = seeds
         self._callers = callers
         if self._began_ms is None:
@@ -53,11 +59,18 @@ class Joining:
         self._votes = {address: vote for address, vote in self._votes.items() if now_ms - vote.at_ms < VOTE_MS}
 
     def trusts(self, sender: NodeId) -> bool:
-        """Whether this node may take its first document from the sender."""
+        """Returns whether this node may accept its first topology document from the sender.
+
+        The sender must be a seed or a member that has dialled this node, unless this node has no seeds.
+        """
         return not self._seeds or sender in self._seeds or sender in self._callers
 
     def requests(self, member: Member, nodes: int, now_ms: float) -> list[tuple[NodeId, Join]]:
-        """What to send now, and to whom. `nodes`: for how many this one votes (`--processes`)."""
+        """Returns the Join requests that are due now, each with its receiver. They go to one seed at a time, and to the
+        would-be founder.
+
+        `nodes` is the number of processes for which this node votes (`--processes`).
+        """
         if self._began_ms is None or now_ms < self._ask_ms:
             return []
         # Only a seed asks its callers: it may have no other seed. Any other node joins nothing but what it was told.
@@ -72,12 +85,17 @@ class Joining:
         return [(receiver, Join(member, view, nodes)) for receiver in sorted(receivers)]
 
     def count(self, request: Join, now_ms: float) -> None:
-        """Another empty node has asked this one."""
+        """Records the Join request of another empty node as its vote on who founds the cluster."""
         if len(self._votes) < MEMBERS_MAX:
             self._votes[request.member.host, request.member.peer_port] = _Vote(request, now_ms)
 
     def founders(self, expected: int, nodes: int, now_ms: float) -> list[Member] | None:
-        """If this node is to found the cluster now: the nodes that have voted for it, seeds first. Otherwise None."""
+        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now. Otherwise
+        returns None.
+
+        It founds if it is the seed with the least id, no member of a cluster has dialled it, and all other seeds have voted.
+        The votes, with `nodes` for this node, must also stand for `expected` nodes.
+        """
         view = self._view()
         if view[:1] != [self._me] or self._callers or self._began_ms is None or now_ms - self._began_ms < LISTEN_MS:
             return None
@@ -87,5 +105,5 @@ class Joining:
         return sorted((vote.member for vote in votes.values()), key=lambda member: member.id not in view)
 
     def _view(self) -> list[NodeId]:
-        """Empty until all seeds answer."""
+        """Returns the sorted ids of the nodes at all seed addresses, or an empty list while any seed does not answer."""
         return sorted(set(self._seeds)) if all(self._seeds) else []

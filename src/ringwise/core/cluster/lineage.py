@@ -43,17 +43,25 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         return self.runs[-1] if self.runs else NO_MARK
 
     def contains(self, mark: Mark) -> bool:
-        """Returns whether this directory has made the mark."""
+        """Returns whether the disk mark is part of this directory's history. A disk mark older than all remembered runs
+        counts as part.
+        """
         return mark.counter <= self.forgotten or any(
             last.run == mark.run and mark.counter <= last.counter for last in self.runs
         )
 
     def accepts(self, member: NodeId, lineage: Lineage) -> bool:
-        """Returns whether a directory with that lineage has all that this one has heard of the member."""
+        """Returns whether `lineage`, which claims to be that of `member`, includes the last disk mark that this directory has
+        heard from it.
+
+        False means that `lineage` belongs to an outdated copy of the member's directory.
+        """
         return lineage.contains(self.known.get(member, NO_MARK))
 
     def marked(self, run: bytes) -> Self:
-        """Returns the lineage with the next mark, which continues the last run or begins this one."""
+        """Returns the lineage with the next disk mark added, for the process run with the id `run`. Only the last RUNS_MAX
+        runs are kept.
+        """
         earlier = self.runs[:-1] if self.last.run == run else self.runs
         runs = (*earlier, Mark(run, self.last.counter + 1))
         if len(runs) > RUNS_MAX:
@@ -108,15 +116,23 @@ class Overtaken(Undecided):
 
 
 def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether the peers that have answered make a majority with this member, of all members or in its data centre."""
+    """Returns whether this member and the peers that have answered are a majority, of all members or of those in its data
+    centre.
+
+    At least one peer in that majority must have answered.
+    """
     local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}
     counts = ((len(group & set(answered)), len(group)) for group in (set(datacenter_of), local))
     return any(answers and 2 * (answers + 1) > size for answers, size in counts)
 
 
 def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:
-    """Returns what is wrong with two lineages and whose directory that concerns, or None. Both nodes get the same answer,
-    except that each calls the other one `Forked`."""
+    """Compares the histories of two nodes' directories. Returns None if they fit, or else the kind of copy and the node that
+    is it.
+
+    A directory that lacks a disk mark which the other node knows is `Outdated`. If both lack one, each node calls the other
+    `Forked`. In all other cases, both nodes get the same answer.
+    """
     accepts = mine.accepts(peer, theirs)
     is_accepted = theirs.accepts(me, mine)
     if not accepts:

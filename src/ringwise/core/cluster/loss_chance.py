@@ -10,7 +10,10 @@ from ringwise.core.cluster.document import NodeId
 
 
 def loss_chance(owners: Iterable[tuple[NodeId, ...]], nodes: int) -> float:
-    """From 0 to 1, for these lists of owners in a cluster of so many nodes."""
+    """Returns the probability that three random nodes, in a cluster of `nodes`, hold all copies of at least one slot.
+
+    `owners` are the preference lists of the slots. With three nodes or fewer, the result is 1.
+    """
     if nodes <= 3:
         return 1.0
     sets = {frozenset(each) for each in set(owners)}

@@ -12,7 +12,7 @@ from ringwise.core.cluster.ring import slots_of_bucket
 
 
 class Loss(NamedTuple):
-    """Of the slots of one bucket."""
+    """Counts the slots of one bucket whose data are lost, or may be incomplete, when some members are lost."""
 
     bucket: str  # "0" stands for all buckets that have no N of their own
     slots: int
@@ -21,12 +21,16 @@ class Loss(NamedTuple):
 
 
 def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
-    """For bucket 0, and for each bucket with slots of its own."""
+    """Returns how many slots would have no copy, or no majority of their copies, without the `lost` members.
+
+    There is one entry for bucket 0, and one for each bucket with slots of its own. Removed members and members that are still
+    being filled count as lost, too.
+    """
     empty = document.former_ids.union(lost, document.bootstrapping)
     datacenter_of = {member.id: member.dc for member in document.members}
 
     def has_majority(owners: PreferenceList) -> bool:
-        """Whether the lost ones are a majority, of all owners or in a data centre (R10)."""
+        """Returns whether the lost owners are a majority of a slot's owners in any data centre (R10)."""
         everybody = Counter(datacenter_of[owner] for owner in owners)
         gone = Counter(datacenter_of[owner] for owner in owners if owner in empty)
         return any(2 * count > everybody[datacenter] for datacenter, count in gone.items())
@@ -49,12 +53,16 @@ def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
 
 
 def has_only_copy(document: Document, members: Collection[NodeId]) -> bool:
-    """Returns whether some slots have no copy on any other member."""
+    """Returns whether these members hold the only copies of some slot."""
     return any(loss.without_copy for loss in losses(document, members))
 
 
 def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
-    """Whether these members cannot be replaced one by one: too few voters are left, or each would wait for another's data."""
+    """Returns whether too many members are lost to replace them one by one.
+
+    That is so if no majority of the voters is left, or if the replacements of a slot's owners would wait for each other's
+    data.
+    """
     gone = set(lost)
     if len(set(document.voters) - gone) < document.majority():
         return True
@@ -66,10 +74,10 @@ def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
-    """Returns whether empty nodes would get the places of these members, and be filled.
+    """Returns whether empty nodes could replace these lost members, and then be filled with data.
 
-    They get them only when no slot moves. A move that has switched ends when enough of its earlier owners have heard of that. A
-    removed owner never does, so a lost one beside it would hold up the move, and with it its own successor.
+    They cannot if `needs_recovery` holds, or if a move could never end, since a replacement waits for all moves. A move that
+    has switched ends when enough of its earlier owners have heard of the switch, which removed and lost owners never do.
     """
     silent = document.former_ids.union(lost)
     datacenter_of = {member.id: member.dc for member in document.members}
@@ -85,7 +93,9 @@ def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def _is_stuck(owners: Sequence[NodeId], gone: Set[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether several of these owners are gone, and at least half of all, or of those in one data centre."""
+    """Returns whether at least two of a slot's owners are gone, and these are at least half of all owners or of one data
+    centre's.
+    """
     if len(gone & {*owners}) < 2:
         return False
     datacenters = {datacenter_of[owner] for owner in owners}

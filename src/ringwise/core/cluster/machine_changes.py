@@ -23,7 +23,10 @@ MachineChange = Callable[[Document, str, IsUp], Change]
 
 
 def members_on(document: Document, name: str) -> list[Member]:
-    """Returns the members of a machine, with removed ones whose slots still move. Raises ChangeRefused if there are none."""
+    """Returns the members on the named machine, including removed members whose slots still move.
+
+    Raises ChangeRefused if there is no such machine.
+    """
     names = machine_names(document.members)
     if name not in names.values():
         raise ChangeRefused(f"there is no machine {name}; the machines are {', '.join(sorted(names.values()))}")
@@ -31,7 +34,11 @@ def members_on(document: Document, name: str) -> list[Member]:
 
 
 def replace_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Declares the data of its members lost, so that empty nodes take their places."""
+    """Returns the change that declares the data of all members on a machine lost, so that empty nodes can replace them.
+
+    Raises ChangeRefused if the machine was removed, or if any of its members is up, unless a replacement is already under
+    way.
+    """
     members = _still_members(document, members_on(document, name))
     if not members:
         raise ChangeRefused(f"machine {name} was removed, so it has no places to take: add new nodes with --join")
@@ -51,7 +58,11 @@ def replace_machine(document: Document, name: str, is_up: IsUp) -> Change:
 
 
 def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Removes its members, which are down for good. The others copy their slots from one another."""
+    """Returns the change that removes all members on a machine that is down for good. Raises ChangeRefused if any of them is
+    up.
+
+    The remaining members then copy the machine's slots from one another.
+    """
     members = _still_members(document, members_on(document, name))
     if up := [each for each in members if is_up(each.id)]:
         raise ChangeRefused(f"machine {name} runs {names_of(up)}: it hands its data over if it leaves, so use 'leave'")
@@ -65,7 +76,10 @@ def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
 
 
 def drain_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Lets its members hand their data over and leave. One plan has all moves, so no slot moves within the machine."""
+    """Returns the change that lets all members on a machine hand their data over and leave.
+
+    One plan has all moves, so no slot moves within the machine. Raises ChangeRefused if one of the members is down.
+    """
     members = _still_members(document, members_on(document, name))
     if down := [each for each in members if each.weight and not is_up(each.id)]:
         raise ChangeRefused(f"a member that is down cannot hand its data over: start {names_of(down)}, or use 'remove'")
@@ -95,7 +109,10 @@ def _check_survivors(document: Document, name: str, members: Sequence[Member]) -
 
 
 def _check_machines_left(document: Document, leaving: Sequence[Member]) -> None:
-    """Enough members may be left, but then one more machine that fails would take two copies of a key."""
+    """Raises ChangeRefused if the copies of a key are on different machines now, but too few machines would be left for that.
+
+    Enough members might remain, but the failure of one more machine would then take two copies of a key.
+    """
     datacenter = leaving[0].dc
     machines = {machine_of(each) for each in document.members if each.weight and each.dc == datacenter}
     left = len(machines - set(map(machine_of, leaving)))

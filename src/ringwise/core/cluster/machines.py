@@ -32,8 +32,11 @@ def distance(one: Machine, other: Machine) -> int:
 
 
 def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
-    """Returns what operators call each machine: its host, or else its rack, if no other machine has that as a host or rack.
-    Otherwise the name has all three parts, as in `east/a/10.0.0.1`."""
+    """Returns the name by which operators know each machine of these members.
+
+    The name is the machine's host, or else its rack, provided that no other machine has that label. Otherwise it is data
+    centre, rack and host, as in `east/a/10.0.0.1`.
+    """
     machines = dict.fromkeys(map(machine_of, members))
     uses = Counter(label for machine in machines for label in {machine.host, machine.rack} if label)
     return {
@@ -43,8 +46,10 @@ def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
 
 
 def failure_domain(machines: Mapping[NodeId, Machine], owners: Iterable[NodeId]) -> Callable[[NodeId], Hashable]:
-    """Returns a function that is equal for the nodes that count once together in a quorum of these owners: those of one
-    machine. In a data centre where even the owners share a machine, as on a single host, each node counts by itself (R2)."""
+    """Returns a function that maps a node to its machine, so that a quorum can count the nodes of one machine only once (R2).
+
+    In a data centre where two of the `owners` themselves share a machine, as on a single host, it maps each node to itself.
+    """
     of_owners = [machines[owner] for owner in owners if owner in machines]
     crowded = {machine.dc for machine in of_owners if of_owners.count(machine) > 1}
     return lambda node: machines[node] if node in machines and machines[node].dc not in crowded else node

@@ -66,7 +66,9 @@ Done = Callable[["Document | ProposalFailed"], None]
 
 
 class ProposalFailed(Exception):
-    """The change was not decided. `unknown`: voters got it, so it may still be decided later."""
+    """A change of the topology was not decided. If `unknown` is set, voters have received it, so it may still be decided
+    later.
+    """
 
     def __init__(
         self, reason: str, *, unknown: bool = False, refused: bool = False, again: bool = True, answered: int = 0
@@ -115,7 +117,7 @@ class _Attempt(msgspec.Struct):
 
 
 class Pace:
-    """When to try again: pauses double, and are random, so that two proposers do not collide for ever."""
+    """Schedules retries. The pauses double and are partly random, so that two proposers do not collide for ever."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -123,7 +125,7 @@ class Pace:
         self.at_ms: float = 0.0
 
     def is_due(self, now_ms: float) -> bool:
-        """Whether the pause is over. If so, the next one begins."""
+        """Returns whether the current pause is over. If so, it begins the next, longer pause."""
         if now_ms < self.at_ms:
             return False
         self.at_ms = now_ms + self._pause_ms * self._rng.uniform(0.5, 1.5)
@@ -132,7 +134,10 @@ class Pace:
 
 
 class Paxos:
-    """The proposer, acceptor and learner of one node. It sends by adding to `outbox`, and gets the time as an argument."""
+    """One node's proposer, acceptor and learner for the next topology document.
+
+    It sends messages by adding them to `outbox`, and gets the time as an argument.
+    """
 
     def __init__(
         self,
@@ -142,7 +147,11 @@ class Paxos:
         saved: bytes | None,
         is_up: Callable[[NodeId], bool] = lambda _: False,
     ) -> None:
-        """`saved` is the last state() before the restart. Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew."""
+        """Starts the protocol, and restores the document and the promises from `saved`, the last result of `state` before a
+        restart.
+
+        Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew if `saved` cannot be read.
+        """
         self.me = me
         self.topology = topology
         self.dirty = False
@@ -157,12 +166,12 @@ class Paxos:
         self._promised: Ballot | None = None
         self._accepted: Ballot | None = None
         self._accepted_document = b""
-        self._finish_ms = 0.0  # when to propose it again; 0: not known yet
+        self._finish_ms = 0.0  # when to propose the accepted document again; 0: not known yet
         self._own_votes: list[Vote] = []  # for this node's own proposal; they count once state() is stored
         self._proposals: list[_Proposal] = []
         self._attempt: _Attempt | None = None  # for the first proposal
         self._retry: Pace
-        self._joining: dict[NodeId, Member] = {}  # each has a proposal
+        self._joining: dict[NodeId, Member] = {}  # the nodes whose admission is being proposed
         self._epochs: dict[NodeId, int] = {}  # the newest epoch that each member is known to have stored
         self._epoch_requests: dict[NodeId, Pace] = {}  # members that may lack the present document
         self._document_paces: dict[NodeId, Pace] = {}  # when a peer that is behind may get the document again
@@ -170,27 +179,31 @@ class Paxos:
             self._restore(saved)
 
     def state(self) -> bytes:
-        """Everything that has to be stored, with a checksum."""
+        """Returns the bytes that must survive a restart: the document, the round, the promise and the accepted value, with a
+        checksum.
+        """
         saved = _Saved(FORMAT, self._document, self._round, self._promised, self._accepted, self._accepted_document)
         body = _encoder.encode(saved)
         return xxh3_64_digest(body) + body
 
     def has_document(self, node: NodeId, epoch: int) -> bool:
-        """Whether a node is known to have stored the document of that epoch or a later one."""
+        """Returns whether a node is known to have the topology document of this epoch, or a later one, on its disk."""
         if node == self.me:
             return self.topology.epoch >= epoch and not self.dirty
         return self._epochs.get(node, 0) >= epoch
 
     @property
     def voters_up(self) -> int:
-        """As this node sees it."""
+        """Returns how many voters this node believes to be up, including itself if it is a voter."""
         document = self.topology.document
         return sum(node == self.me or self._is_up(node) for node in document.voters) if document is not None else 0
 
     def create_cluster(self, member: Member, cluster: bytes, replicas: int = 3, others: Sequence[Member] = ()) -> None:
-        """Makes the first document. `replicas` is N of the default bucket.
+        """Founds a cluster with the id `cluster`, by installing its first topology document. `replicas` is N of the default
+        bucket.
 
-        It has up to two of the `others`, so that the cluster can go on if the founder is lost. The rest join as usual.
+        Up to two of the `others` are members from the start, so that the cluster can go on if the founder is lost. The rest
+        join as usual.
         """
         assert self.topology.document is None and member.id == self.me
         document = first_document(cluster, member, [BucketRules(n=replicas)])
@@ -200,7 +213,11 @@ class Paxos:
         self._install(document)
 
     def propose(self, change: Change, done: Done, now_ms: float, deadline_ms: float | None = None) -> None:
-        """Proposes a change. Calls `done` once: with a document that contains it or, by the deadline, with the failure."""
+        """Queues a change of the topology document for a vote.
+
+        Calls `done` once: with a document that contains the change, or with ProposalFailed if it is refused or not decided by
+        the deadline.
+        """
         if len(self._proposals) >= PROPOSALS_MAX:
             done(ProposalFailed(f"{PROPOSALS_MAX} topology changes are waiting already"))
             return
@@ -209,9 +226,11 @@ class Paxos:
         self._start_proposal(now_ms)
 
     def impose(self, change: Change, now_ms: float) -> Document:
-        """Puts a change in force without a vote, because most voters are lost for good (T7, T8). Raises ChangeRefused.
+        """Puts a change in force without a vote, because most voters are lost for good (T7, T8). Returns the resulting
+        document.
 
-        Its epoch is far ahead. So if lost voters come back, they take this document, whatever they have decided.
+        The new epoch is far ahead, so lost voters that come back take this document, whatever they have decided. Raises
+        ChangeRefused if the members that are up have not all confirmed the current epoch, or could not read the new document.
         """
         document = self.topology.document
         assert document is not None
@@ -227,7 +246,11 @@ class Paxos:
         return changed or document
 
     def handle_timer(self, now_ms: float) -> float:
-        """Does all that is due. Returns when it has to be called again, unless `changed` tells of something before."""
+        """Does the work that is due: it fails late proposals, repeats unanswered messages, and proposes a newer format if
+        possible.
+
+        Returns the time at which it must be called again, unless the signal `changed` fires earlier.
+        """
         self._count_own_votes(now_ms)
         self._expire(now_ms)
         if self._proposals and self._retry.is_due(now_ms):
@@ -247,7 +270,9 @@ class Paxos:
         return min([self._finish_ms or inf, *deadlines_ms, *(pace.at_ms for pace in paces)])
 
     def observe_epoch(self, peer: NodeId, epoch: int, now_ms: float) -> None:
-        """A message told the epoch of a peer. The one that is behind gets the newer document."""
+        """Notes the epoch that a message from a peer has shown, and lets whichever of the two nodes is behind get the newer
+        document.
+        """
         self.changed.notify()
         is_member = peer in self.topology.members
         if is_member:
@@ -308,12 +333,14 @@ class Paxos:
         return Accepted(epoch, ballot)
 
     def _permits(self, ballot: Ballot) -> bool:
-        """Whether the promise allows a vote for this ballot."""
+        """Returns whether this voter may vote for the ballot, because it has promised no higher ballot."""
         return self._promised is None or ballot >= self._promised
 
     def _finish_abandoned(self, now_ms: float) -> None:
-        """Proposes the accepted document again if it is not decided for long. Perhaps only its proposer knows that it is, and has
-        died; and a member that has left does not come back (T4)."""
+        """Proposes the document that this voter has accepted again, if no decision has arrived for a long time.
+
+        Perhaps only the proposer knew of the decision, and has died, or has left the cluster and will not come back (T4).
+        """
         document = self.topology.document
         if self._accepted is None or self._proposals or document is None:
             self._finish_ms = 0.0
@@ -326,7 +353,10 @@ class Paxos:
     # -- proposer
 
     def _start_proposal(self, now_ms: float) -> None:
-        """Begins with the first proposal that changes the present document. Answers those before it."""
+        """Starts a ballot for the first queued proposal that changes the current document, unless a ballot is under way.
+
+        The proposals before it, which change nothing or are refused, get their answers at once.
+        """
         while self._proposals and self._attempt is None:
             proposal = self._proposals[0]
             document = self.topology.document
@@ -357,7 +387,9 @@ class Paxos:
             proposal.done(result)
 
     def _raise_format(self, now_ms: float) -> None:
-        """T6: when all members run this version, the first live one proposes its format."""
+        """Proposes a newer format for the topology document, if all members can read it and this node is the first live
+        member (T6).
+        """
         document = self.topology.document
         if document is None or self._proposals or (changed := raise_format(document)) is None:
             return
@@ -376,7 +408,11 @@ class Paxos:
         self._ask_voters()
 
     def _ask_voters(self) -> None:
-        """Sends Prepare, or Accept if there is a value, to the voters that have not answered it."""
+        """Sends Prepare to the voters that have not promised yet. Once a value is chosen, it sends Accept to those that have
+        not accepted.
+
+        This node's own vote is queued until its state is on disk.
+        """
         attempt = self._attempt
         document = self.topology.document
         assert attempt is not None and attempt.ballot is not None and document is not None
@@ -419,7 +455,9 @@ class Paxos:
                     self._decided(Document.decode(attempt.value), now_ms)
 
     def _choose_value(self, attempt: _Attempt) -> None:
-        """The rule of Paxos: the value that a voter accepted at the highest ballot, or the own one if no voter accepted any."""
+        """Sets the attempt's value to the document that a voter has accepted at the highest ballot, or else to this
+        proposer's own.
+        """
         promises = attempt.promises.values()
         accepted = [(promise.accepted, promise.document) for promise in promises if promise.accepted is not None]
         if accepted:
@@ -447,7 +485,9 @@ class Paxos:
     # -- learner
 
     def _decided(self, document: Document, now_ms: float) -> None:
-        """This proposer has seen the majority, so it sends the document to the old voters and to all old and new members."""
+        """Installs a document that this proposer has got decided, sends it to all old and new members, and resumes the queued
+        proposals.
+        """
         present = self.topology.document
         assert present is not None
         self._install(document)
@@ -485,7 +525,9 @@ class Paxos:
         self._request_epochs(document)
 
     def _request_epochs(self, document: Document) -> None:
-        """Voters ask all members for their epochs until each has the document, and other members ask the voters."""
+        """Starts to ask the nodes that may lack this document for their epochs. A voter asks all members, and other members
+        ask the voters.
+        """
         self._document_paces.clear()
         self._epochs = {member.id: self._epochs.get(member.id, 0) for member in document.members}
         nodes = self._epochs if self.me in document.voters else document.voters
@@ -493,7 +535,10 @@ class Paxos:
         self._epoch_requests = {node: Pace(self._rng) for node in behind}
 
     def tell_former(self, peer: NodeId, now_ms: float) -> None:
-        """A node that was a member still behaves as one. So it has not heard that it is none."""
+        """Sends the current document to a former member that still behaves as a member, so that it learns of its removal.
+
+        Repeated calls send it at growing intervals.
+        """
         self._send_document(peer, now_ms)
 
     def _send_document(self, peer: NodeId, now_ms: float) -> None:
@@ -501,7 +546,9 @@ class Paxos:
             self.outbox.append((peer, Learn(self._document)))
 
     def _resume_proposals(self, document: Document, now_ms: float) -> None:
-        """Answers the first proposal if the new document is its own, and tries the others on the new document."""
+        """Reports success to the first queued proposal if the new document is the one that it sent. Then starts the next
+        ballot.
+        """
         if self._proposals and self._proposals[0].sent == self._document:
             self._proposals.pop(0).done(document)
         self._start_proposal(now_ms)
@@ -509,7 +556,10 @@ class Paxos:
     # -- admission of new members
 
     def _admit(self, sender: NodeId, member: Member, now_ms: float) -> None:
-        """Proposes a node as a member. If the node repeats its request, there is still one proposal."""
+        """Proposes to add the sender of a Join request as a member, and answers it with the document or a refusal.
+
+        A request that is repeated while its proposal is pending is ignored.
+        """
         if sender != member.id:
             self.outbox.append((sender, JoinRefused("a node can ask to join for itself only", False)))
             return
@@ -531,7 +581,10 @@ class Paxos:
         self.propose(lambda document: self._join(document, member), answer, now_ms)
 
     def _join(self, document: Document, member: Member) -> Document | None:
-        """T4: a member that was declared lost, but is up with its data, keeps its place."""
+        """Returns the next document, with the node admitted as a member, or None if nothing changes.
+
+        Raises ChangeRefused if the node would replace a member that was declared lost, but is up again with its data (T4).
+        """
         formats = self.topology.formats
         needed = document.successor().format
         # T6: a node of an older version would have the whole document refused.
@@ -565,7 +618,10 @@ _head_decoder = msgspec.msgpack.Decoder(_Head)
 
 
 def saved_document(saved: bytes) -> Document | None:
-    """The document in the bytes of `Paxos.state`. Raises PaxosStateDamaged, TopologyDamaged and TopologyTooNew."""
+    """Returns the topology document in bytes that `Paxos.state` has produced, or None if they hold no document.
+
+    Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew if they cannot be read.
+    """
     document = _decode_state(saved).document
     return Document.decode(document) if document else None
 

@@ -59,7 +59,11 @@ _ORDER_SLACK = 0.05  # loads of first owners may differ so much from even ones: 
 def plan(
     members: Sequence[Member], replicas: Copies, previous: Sequence[tuple[NodeId, ...]] | None, slots: int = SLOTS
 ) -> Owners:
-    """For each of so many slots: `replicas` owners in each data centre, or as many as it has members, in order of preference."""
+    """Returns the owners of each of `slots` slots, in order of preference.
+
+    Each data centre gets `replicas` owners, or all its members if it has fewer. The owners in the table `previous` stay as
+    far as possible.
+    """
     plans: list[Owners] = []
     datacenters = by_datacenter(members)
     for datacenter, local in datacenters.items():
@@ -73,7 +77,7 @@ def plan(
 
 
 def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
-    """The members of each data centre, in their order."""
+    """Groups the members by data centre, keeping their order."""
     datacenters: dict[str, list[Member]] = {}
     for member in members:
         datacenters.setdefault(member.dc, []).append(member)
@@ -81,7 +85,7 @@ def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
 
 
 def owners_among(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
-    """The lists without all other nodes."""
+    """Returns the preference lists with every node removed that is not one of `members`."""
     ids = {member.id for member in members}
     lists = {nodes: tuple(node for node in nodes if node in ids) for nodes in set(owners)}
     return [lists[nodes] for nodes in owners]
@@ -130,7 +134,10 @@ def _from_previous(
 
 
 def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
-    """Corrects shares that were rounded twice: for a machine, and for its processes."""
+    """Returns the table `lists` with each member's load evened out to its fair share. Owners are indexes into `members`.
+
+    The loads may be off because they were rounded twice: for a machine, and then for its processes.
+    """
     planner = _Planner(members, copies, len(lists))
     for empty, nodes in zip(planner.lists, lists, strict=True):
         for position, node in enumerate(nodes):
@@ -139,8 +146,12 @@ def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int
 
 
 def plan_in_sets(members: Sequence[Member], copies: int, present: Owners) -> Owners | None:
-    """A table of few sets for one data centre, which are mostly those that have the most slots now. The order of its lists has
-    nothing to do with `present`. None if these members cannot have few sets."""
+    """Returns a table for one data centre that uses few distinct sets of owners, or None if these members cannot have few
+    sets.
+
+    The sets are mostly those that have the most slots in `present`. The lists are in no particular order of slots, so the
+    caller has to assign them to slots.
+    """
     if can_align(members, copies):
         alignment = Alignment(members)
         machines = alignment.machines
@@ -164,20 +175,28 @@ def _from_largest_sets(members: Sequence[Member], copies: int, present: Owners) 
 
 
 def can_align(members: Sequence[Member], copies: int) -> bool:
-    """Returns whether some machine has several members, and none needs two copies of a slot."""
+    """Returns whether the plan can be made by machine: some machine runs several members, and no machine needs two copies of
+    a slot.
+
+    With a single copy of each slot, it returns False.
+    """
     has_processes = len(set(_hosts(members))) < len(members)
     return copies > 1 and has_processes and copies_per_rack_and_host(members, copies)[1] == 1
 
 
 def count_of_sets(members: Sequence[Member], copies: int) -> int:
-    """So many sets give a member its partners. Even shares take up to one more for each member."""
+    """Returns how many distinct sets of owners are needed for each member to share slots with PARTNERS other members.
+
+    Evening out the shares may add up to one more set for each member.
+    """
     return ceil(len(members) * PARTNERS / (copies * (copies - 1)))
 
 
 def can_have_sets(members: Sequence[Member], copies: int) -> bool:
-    """Whether a node may take any place of another one of its rack, and needs no place of other racks.
+    """Returns whether the layout of racks and hosts allows a table with few distinct sets of owners.
 
-    If not, few sets leave too little choice: a change of the members would move a fifth more slots than necessary.
+    Each node must be able to replace any other node of its rack, and need no slots from other racks. Otherwise few sets leave
+    too little choice: a change of the members would move a fifth more slots than necessary.
     """
     racks = len(set(_racks(members)))
     hosts = len(set(_hosts(members)))
@@ -189,7 +208,7 @@ def _has_room_for_sets(members: Sequence[Member], copies: int, slots: int) -> bo
 
 
 def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> list[float]:
-    """How many slots each member should hold, as weights, racks and hosts allow.
+    """Returns how many slots each member should hold, as far as weights, racks and hosts allow.
 
     All shares rise together, in proportion to the weights. The share of a member stops where the member, its rack or its host
     can hold no more: a node holds a slot once, and a rack and a host only some copies of it.
@@ -219,7 +238,7 @@ def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> l
 
 
 def copies_per_rack_and_host(members: Sequence[Member], copies: int) -> tuple[int, int]:
-    """The most copies of a slot that one rack and one host need to hold: (1, 1) if there are enough racks."""
+    """Returns the most copies of a slot that one rack must hold, and that one host must hold. With enough racks, both are 1."""
     racks = _racks(members)
     hosts = _hosts(members)
     rack_of_host = dict(zip(hosts, racks, strict=True))
@@ -250,15 +269,18 @@ def _numbered(labels: Sequence[Hashable]) -> list[int]:
 
 
 def _bounds(shares: Sequence[float], slack: float) -> Bounds:
-    """The shares, less and plus `slack` of them, rounded down and up."""
+    """Returns the least and the greatest load of each node: its share minus and plus the fraction `slack`, rounded outwards."""
     low = [floor(share * (1 - slack) + _ROUNDING) for share in shares]
     high = [ceil(share * (1 + slack) - _ROUNDING) for share in shares]
     return low, high
 
 
 def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
-    """The shares as whole numbers with the same sum. The running sum is rounded, with members of one rack and host side by side,
-    so the sums of racks and hosts are rounded, too, and stay within their limits."""
+    """Rounds the members' shares to whole numbers with the same sum.
+
+    It rounds the running sum, with the members of a rack and of a host side by side. So the sums of racks and hosts are
+    rounded too, and stay within their limits.
+    """
     racks, hosts = _racks(members), _hosts(members)
     whole = [0] * len(members)
     total = 0.0
@@ -271,7 +293,7 @@ def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
 
 
 class _Planner:
-    """One run of the planner. A node is named by its index in `members`."""
+    """Builds one table of owners for the slots of one data centre. A node is named by its index in `members`."""
 
     def __init__(self, members: Sequence[Member], copies: int, slots: int) -> None:
         self.members = members
@@ -286,13 +308,15 @@ class _Planner:
         self.loads = [0] * len(members)
 
     def result(self) -> list[tuple[int, ...]]:
-        """By slot: the owners, after evening out."""
+        """Evens out the nodes' loads and their positions in the preference lists, and returns the owners of each slot."""
         self.even_out()
         self.order()
         return list(map(tuple, self.lists))
 
     def fits(self, nodes: Sequence[int], position: int, node: int) -> bool:
-        """Whether `node` may take `position` in this list."""
+        """Returns whether `node` may take `position` in the list `nodes`: it is not in the list yet, and its rack and host
+        have room.
+        """
         rack = self.racks[node]
         host = self.hosts[node]
         in_rack = in_host = 0
@@ -305,7 +329,10 @@ class _Planner:
         return in_rack < self.rack_max and in_host < self.host_max
 
     def replaceable(self, node: int, *owners: int) -> Sequence[int]:
-        """The owners in a full list whose place another node may take: those of its host or rack, if that has no room."""
+        """Returns the owners of a slot that `node` may replace without putting too many copies on one host or rack.
+
+        If its host or its rack already has as many copies as allowed, only the owners there qualify. Otherwise all do.
+        """
         in_rack = [other for other in owners if self.racks[other] == self.racks[node]]
         in_host = [other for other in in_rack if self.hosts[other] == self.hosts[node]]
         if len(in_host) >= self.host_max:
@@ -317,7 +344,9 @@ class _Planner:
         self.loads[node] += 1
 
     def keep(self, previous: Sequence[tuple[NodeId, ...]]) -> None:
-        """Leaves owners at their positions."""
+        """Copies each owner of the previous table to the same position, if it is still a member and fits there. Notes the
+        gaps.
+        """
         number = {member.id: node for node, member in enumerate(self.members)}
         kept: dict[tuple[NodeId, ...], list[int]] = {}
         for owners, count in Counter(previous).items():
@@ -333,7 +362,11 @@ class _Planner:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
-        """Deals empty slots out to the sets, as long as `most` allows it for all their nodes. The rest goes to further sets."""
+        """Deals the slots of an empty table out to the given sets of owners in turn, while no node of a set exceeds its load
+        in `most`.
+
+        The slots that remain go to further sets.
+        """
         loads = self.loads
         counts = [0] * len(sets)
         left = self.slots
@@ -355,8 +388,12 @@ class _Planner:
         self._wrap_around(self.lists[len(dealt) :], most)
 
     def _wrap_around(self, lists: Sequence[list[int]], most: Sequence[int]) -> None:
-        """One node after another takes as many of these empty lists as it has room for: their first positions, then the second
-        ones, and so on (McNaughton 1959). So each node adds one set at most. Where a node does not fit, a gap stays."""
+        """Fills these empty lists node by node, giving each node as many as `most` allows: first positions first, then second
+        positions, and so on.
+
+        This is McNaughton's rule (1959), with which each node adds at most one set of owners. Where a node does not fit, a
+        gap stays.
+        """
         places = ((nodes, position) for position in range(self.copies) for nodes in lists)
         for node in sorted(range(len(self.members)), key=lambda node: (self.racks[node], self.hosts[node], node)):
             for nodes, position in islice(places, most[node] - self.loads[node]):
@@ -364,9 +401,11 @@ class _Planner:
                     self.place(nodes, position, node)
 
     def walk(self, most: Sequence[int]) -> None:
-        """Fills gaps with the first nodes clockwise that hold fewer slots than `most` allows.
+        """Fills each gap in the lists with the first node clockwise on the ring that fits, and holds fewer slots than `most`
+        allows.
 
-        A segment of the previous table walks from its first slot, so that the virtual nodes within it do not split it.
+        If all such nodes are full, the least overloaded node is taken. All slots of a segment of the previous table start
+        from its first slot, so that the virtual nodes within the segment do not split it.
         """
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
         loads, segments = self.loads, segments_of(self.lists)
@@ -409,8 +448,10 @@ class _Planner:
 
         @lru_cache(maxsize=16)  # in a small cluster, the same few nodes are looked up again and again
         def near(node: int) -> list[int]:
-            """Returns all slots, in the order in which the walks of their segments reach the node. Those of one set stand
-            together, so that a node that joins adds few sets."""
+            """Returns all slots, sorted by how soon a clockwise walk from their segment reaches the node.
+
+            In a large cluster, the slots of one set of owners stand together, so that a node that joins adds few sets.
+            """
             member = self.members[node]
             slots = self.slots
             reached = sorted({point * slots >> CIRCLE_BITS for point in points_of(member.name, member.weight)})
@@ -453,7 +494,11 @@ class _Planner:
         _Balancer(self.loads, self.shares, bounds, segments, near, givers, hand_over).run()
 
     def order(self) -> None:
-        """Evens out the first `length` owners, from long to short, each time by reordering the next longer part."""
+        """Reorders the preference lists, so that each node is among the first owners about as often as its share says.
+
+        It evens out the first N - 1 positions by swaps with position N, then the first N - 2, and so on down to the first
+        position.
+        """
         slots_of: list[list[int]] = [[] for _ in self.members]
         for slot, nodes in enumerate(self.lists):
             for node in nodes:
@@ -522,9 +567,11 @@ class _Balancer:
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
-        """Fills the receiver up to its `bound`, with slots of the nodes that are furthest above theirs.
+        """Gives the receiver slots until its load reaches its `bound`, taking them from the nodes that are furthest above
+        their shares.
 
-        One node gives a whole segment if it can. With a choice for each slot, equally loaded nodes would take turns.
+        Only nodes above their `bound` give. One node gives a whole segment if it can; with a choice for each slot, equally
+        loaded nodes would take turns.
         """
         loads = self.loads
         shares = self.shares
@@ -541,8 +588,11 @@ class _Balancer:
                 self._move(slot, giver, receiver)
 
     def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int]) -> bool:
-        """Gives the receiver slots until it has `goal`, by the shortest chain of moves that begins at a node above its `bound`.
-        False if it got none."""
+        """Moves slots to the receiver along the shortest chain of nodes that begins at a node above its `bound`.
+
+        It uses that chain until the receiver has `goal` slots, or the chain has no more to give. Returns whether any slot
+        moved.
+        """
         if self.loads[receiver] >= goal:
             return False
         next_move: dict[int, tuple[int, int]] = {receiver: (_GAP, _GAP)}  # by giver: (its receiver, the slot)
@@ -565,7 +615,7 @@ class _Balancer:
         return False
 
     def _offers(self, node: int, reached: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Each node that is not yet reached and can give this one a slot, with the best such slot."""
+        """Yields (giver, slot) for each node outside `reached` that can give `node` a slot, with the best such slot."""
         wanted = set(self.possible_givers.get(node, range(len(self.loads)))).difference(reached)
         found: set[int] = set()
         for slot in self.near(node):
@@ -579,7 +629,11 @@ class _Balancer:
         self.possible_givers[node] = found
 
     def _repeat(self, hops: Sequence[tuple[int, int]], goal: float, bound: Sequence[int]) -> None:
-        """Moves more slots along a chain of (giver, receiver). Thousands may need the same one."""
+        """Moves more slots along a chain of (giver, receiver) pairs, since thousands of slots may need the same chain.
+
+        It stops when the first giver is down to its `bound`, the last receiver has `goal` slots, or a pair has no slot to
+        move.
+        """
 
         def movable(giver: int, receiver: int) -> Iterator[int]:
             yield from (slot for slot in self.near(receiver) if giver in self.givers(receiver, slot))

@@ -19,12 +19,14 @@ WON, LOST, PENDING = Outcome
 
 
 class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
-    """The nodes that store a slot (T1, T4).
+    """The nodes that store a slot, and the rules by which their answers count as votes in a quorum (T1, T4).
 
-    While a slot moves from C to D, one of them is an owner, and the other is `extra`. Both get every write, and share one vote,
-    which counts when both have the write (slot_moves.py). If N changes, one comes or goes alone. It is `extra`, and has no vote.
+    While a slot moves from C to D, one of the two is an owner, and the other is `extra`. Both get every write, and share one
+    vote, which counts when both have the write (slot_moves.py). If N changes, a node comes or goes alone; it is then `extra`,
+    and has no vote.
 
-    With several data centres, `Topology.in_scope` makes the same for the owners that a level counts (R10).
+    With several data centres, `Topology.in_scope` builds a `Replicas` in which only the owners that a level counts have votes
+    (R10).
     """
 
     owners: PreferenceList  # sorted; R and W are computed from their number
@@ -33,11 +35,11 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     partner: NodeId | None = None  # the owner that shares its vote with `extra`; None: `extra` has no vote
     filling: NodeId | None = None  # a node that still copies the data, and counts for nothing alone
     datacenter: str | None = None  # if all of the above are only the nodes of this data centre
-    distant: PreferenceList = ()  # then those of the others: they get the writes, and have no vote
-    parts: tuple[Replicas, ...] = ()  # those of each data centre, if each needs a majority of its own
+    distant: PreferenceList = ()  # then the nodes in other data centres: they get the writes, and have no vote
+    parts: tuple[Replicas, ...] = ()  # the replicas in each data centre, if each needs a majority of its own
     removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
     writers: PreferenceList = ()  # all that get the writes
-    _voters: frozenset[NodeId] = frozenset()  # those with a vote of their own
+    _voters: frozenset[NodeId] = frozenset()  # the nodes that have a vote of their own
     special: bool = False  # whether some acknowledgements are no votes of their own
     votes_add_up: bool = True  # whether the vote of a node is the same, whoever else has answered
 
@@ -54,40 +56,47 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return EACH if self.parts else EVERYWHERE if self.datacenter is None else LOCAL
 
     def needed(self, count: int) -> int:
-        """How many votes the R or W of a level means."""
+        """Returns how many votes a level's R or W needs among these owners. `count` is a number, or a constant such as
+        MAJORITY.
+
+        If each data centre needs a majority of its own, the result is the sum of those majorities.
+        """
         if self.parts:
             return sum(part.needed(MAJORITY) for part in self.parts)
         return needed(count, len(self.owners))
 
     @property
     def arriving(self) -> NodeId | None:
-        """The node to which the slot moves."""
+        """Returns the node to which the slot is moving, or None."""
         return self.extra if self.extra == self.filling else self.partner
 
     @property
     def leaving(self) -> NodeId | None:
-        """The node from which the slot moves."""
+        """Returns the node from which the slot is moving, or None."""
         return self.partner if self.extra == self.filling else self.extra
 
     @property
     def gives_up(self) -> bool:
-        """Whether `extra` leaves, and nobody takes its place, because N becomes smaller."""
+        """Returns whether an owner is leaving the slot without a successor, because N is being lowered."""
         return self.extra is not None and self.arriving is None
 
     @property
     def moves(self) -> bool:
-        """Whether a node that is no owner gets the writes, too."""
+        """Returns whether the slot is moving, so that a node which is no owner gets the writes, too."""
         return self.extra is not None
 
     @property
     def groups(self) -> tuple[Replicas, ...]:
-        """The sets that each need a quorum."""
+        """Returns the sets of replicas that each need their own quorum: one for each data centre if the level asks for that,
+        else only this set.
+        """
         return self.parts or (self,)
 
     def votes(self, nodes: Collection[NodeId], reading: bool = False) -> int:
-        """The votes of these nodes. Those beyond the majority of a part cannot stand for another part.
+        """Returns how many votes the answers of these nodes are worth.
 
-        `reading`: each node has a copy to show, which counts without a partner, and also if it is on a fallback node.
+        If each data centre needs its own majority, no data centre counts for more than that majority. With `reading`, each
+        node has shown a copy, which counts without its partner in a move, and also on a fallback node.
         """
         # hot path
         if not self.parts:
@@ -100,14 +109,20 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return votes
 
     def outcome(self, agreed: Collection[NodeId], waiting: Collection[NodeId] = (), need: int = MAJORITY) -> Outcome:
-        """WON if the nodes that have agreed have `need` votes. LOST if they would lack them even with those that are awaited."""
+        """Returns WON if the nodes that have agreed have `need` votes, PENDING if the nodes in `waiting` could still bring
+        them, or else LOST.
+        """
         if self.is_majority(agreed) if need == MAJORITY else self.votes(agreed) >= need:
             return WON
         return PENDING if waiting and self.outcome({*agreed, *waiting}, (), need) is WON else LOST
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
-        """Whether the votes of these nodes are a majority. If no majority has survived a removal, all survivors are one: they
-        have an owner in common with each earlier majority of which anything is left (T7)."""
+        """Returns whether the votes of these nodes are a majority of the owners, and of each data centre if each needs its
+        own.
+
+        If a removal has left no majority, all surviving owners together count as a majority. They share an owner with each
+        earlier majority of which anything is left (T7).
+        """
         if self.parts:
             # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.
             if self.moves and self.extra not in nodes and not any(part.moves for part in self.parts):
@@ -117,9 +132,12 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return votes > len(self.owners) // 2 or votes == len(self.owners) - len(self.removed)
 
     def may_be_needed(self, node: NodeId) -> bool:
-        """For `is_majority`."""
+        """Returns whether the node's answer can affect `is_majority`.
+
+        That holds for a node with a vote, and for the extra node of a move if each data centre needs its own majority.
+        """
         return self.has_vote(node) or (node == self.extra and bool(self.parts))
 
     def has_vote(self, node: NodeId) -> bool:
-        """Whether its acknowledgement counts, alone or with that of its partner."""
+        """Returns whether the node's acknowledgement counts in a quorum, alone or together with that of its partner in a move."""
         return self.partner is not None if node == self.extra else node in self.serving or node == self.partner

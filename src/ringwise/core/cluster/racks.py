@@ -26,10 +26,10 @@ class Rack(NamedTuple):
 
 
 def critical_racks(document: Document) -> Counter[Rack]:
-    """Returns the racks that hold several copies of a slot, so that the other racks have no majority, each with the number
-    of such slots. Nothing is returned if no member has a rack.
+    """Returns the racks whose failure would leave slots without a majority, each with the number of such slots.
 
-    A majority within a data centre counts, too (R10), unless the rack is that whole data centre.
+    Only a rack with several copies of a slot is listed, and none if no member names a rack. A majority within a data centre
+    counts too (R10), unless the rack is that whole data centre.
     """
     critical: Counter[Rack] = Counter()
     if not any(member.rack for member in document.members):
@@ -47,7 +47,10 @@ def critical_racks(document: Document) -> Counter[Rack]:
 
 
 def set_rack(document: Document, rack: str, names: Collection[str]) -> Document | None:
-    """Records the rack of these members. Slots then move, so that their copies are in different racks again (T4)."""
+    """Returns the next topology document, in which the named members are in this rack, or None if they are already.
+
+    Slots then move, so that their copies are in different racks again (T4). Raises ChangeRefused for an unknown name.
+    """
     present = {member.name for member in document.members if member.id not in document.former_ids}
     if unknown := ", ".join(name for name in names if name not in present):
         raise ChangeRefused(f"there is no member {unknown}")
@@ -58,7 +61,10 @@ def set_rack(document: Document, rack: str, names: Collection[str]) -> Document 
 
 
 def report_own_rack(document: Document | None, started: Member, config: NodeConfig, conditions: Conditions) -> None:
-    """Sets or clears the conditions of a node's rack. `started` is the node as its options describe it."""
+    """Sets or clears this node's warnings that its `--rack` differs from the rack in the topology document, or is empty.
+
+    `started` is the node as its command-line options describe it.
+    """
     if document is None or (recorded := document.member(started.id)) is None:
         return
     # The processes of a machine change together, or the planner would take them for two machines.

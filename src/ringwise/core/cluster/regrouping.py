@@ -47,7 +47,11 @@ NUMBERS_MAX = 2**16  # the table numbers its lists and routes with 16 bits
 
 
 def regroup(document: Document) -> Document:
-    """The next document, with the moves that lead to few sets and runs. Takes about a second. Raises ChangeRefused."""
+    """Returns the next topology document, with planned moves that leave fewer distinct sets of owners and fewer runs of
+    slots.
+
+    It takes about a second. Raises ChangeRefused if there is nothing to gain, or the cluster cannot regroup now.
+    """
     planned = regrouped_owners(document)
     pairs = list(zip(document.owners(), planned, strict=True))
     aligned = {pair: _aligned(*pair) for pair in set(pairs)}
@@ -57,14 +61,21 @@ def regroup(document: Document) -> Document:
 
 
 def _aligned(present: PreferenceList, planned: PreferenceList) -> PreferenceList:
-    """The present owners in the planned order, which moves no data. Then slots with the same owners and the same goal share a
-    route. Every member works through all routes of each document, and there would be several times as many."""
+    """Returns a slot's current owners in the order of its planned owners, with a leaving owner in the position of each new
+    owner.
+
+    Reordering moves no data, and lets slots with the same owners and the same goal share a route. Every member works through
+    all routes of each document, and there would otherwise be several times as many.
+    """
     leaving = iter(sorted(set(present) - set(planned)))
     return tuple(owner if owner in present else next(leaving) for owner in planned)
 
 
 def regrouped_owners(document: Document) -> Owners:
-    """By slot: its owners after a regrouping. Raises ChangeRefused, also if there is nothing to gain."""
+    """Returns the owners that each slot would have after a regrouping.
+
+    Raises ChangeRefused if the cluster holds no data, its members are changing, or there is nothing to gain.
+    """
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet: start all its nodes together, with --expect")
     if document.settled or document.lost or document.bootstrapping:
@@ -84,7 +95,10 @@ def regrouped_owners(document: Document) -> Owners:
 def regrouped(
     members: Sequence[Member], replicas: Copies, present: Sequence[PreferenceList] | None, slots: int = SLOTS
 ) -> Owners:
-    """As `placement.plan`, for the members that own the slots now. A data centre with little to gain stays as it is."""
+    """Returns new owners for each slot, with fewer distinct sets of owners or fewer runs of slots than in `present`.
+
+    A data centre with little to gain stays as it is. The signature is that of `placement.plan`, but `present` is required.
+    """
     assert present is not None and len(present) == slots
     before, after = list[Owners](), list[Owners]()
     for datacenter, local in by_datacenter(members).items():
@@ -96,7 +110,9 @@ def regrouped(
 
 
 def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owners) -> Owners:
-    """Returns a table with fewer sets, or else the same lists in fewer runs, or else `present`."""
+    """Returns a table for one data centre with clearly fewer sets of owners, or else with clearly fewer runs of slots, or
+    else `present`.
+    """
     least = RUNS_ALLOWED_IF_LARGE if len(members) >= SETS_FROM_MEMBERS else RUNS_ALLOWED
     allowed = max(least, len(runs_of(plan(members, copies, None, len(present)))))
     planned = plan_in_sets(members, copies, present)
@@ -110,14 +126,16 @@ def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owner
 
 
 def count_sets(members: Sequence[Member], owners: Iterable[PreferenceList]) -> int:
-    """The different sets of owners in these lists. Those of each data centre count by themselves."""
+    """Returns the number of distinct sets of owners in these preference lists, counted in each data centre and added up."""
     lists = list(set(owners))
     return sum(len(_sets(owners_among(lists, local)) - {frozenset()}) for local in by_datacenter(members).values())
 
 
 def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Iterable[PreferenceList]) -> bool:
-    """Returns whether a data centre is large or has machines with several members, and would lose at least half of its sets.
-    This plans nothing, so it is quick."""
+    """Returns whether a regrouping would at least halve the distinct sets of owners in some data centre, by a quick estimate.
+
+    Only a data centre that is large, or has machines with several members, can qualify.
+    """
     lists = list(set(owners))
     for datacenter, local in by_datacenter(members).items():
         most = _sets_after_regrouping(local, min(copies_in(replicas, datacenter), len(local)), lists)
@@ -127,7 +145,9 @@ def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Ite
 
 
 def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners) -> int | None:
-    """Returns an estimate for one data centre, or None if fewer sets are of no use there."""
+    """Estimates how many distinct sets of owners a data centre would have after a regrouping. Returns None if it would not
+    help.
+    """
     if can_align(members, copies) and all(member.weight for member in members):
         alignment = Alignment(members)
         machines = alignment.machines
@@ -143,7 +163,10 @@ def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners
 
 
 def _check_size(present: Owners, planned: Owners) -> None:
-    """Each document on the way has the lists through which the slots go, and at most a route for each slot."""
+    """Raises ChangeRefused if the moves from `present` to `planned` could need more lists and routes than a table can number.
+
+    Each document on the way holds all lists through which the slots go, and at most one route for each slot.
+    """
     between = sum(max(0, len(set(new) - set(old)) - 1) for old, new in set(zip(present, planned, strict=True)))
     needed = len({*present, *planned}) + between + len(present)
     if needed > NUMBERS_MAX:
@@ -155,7 +178,7 @@ def _sets(owners: Iterable[PreferenceList]) -> set[frozenset[bytes]]:
 
 
 def _deal(planned: Owners, present: Owners) -> Owners:
-    """The planned lists in another order, so that many slots keep many of their owners.
+    """Assigns the planned preference lists to slots so that as many current owners as possible stay, and returns the table.
 
     First the slots that can keep all their owners get a list, then those that can keep all but one, and so on. Among these,
     the slots with the least choice come first. Equal lists are dealt in a row, so they go to adjacent slots.

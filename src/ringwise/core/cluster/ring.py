@@ -42,7 +42,9 @@ VIRTUAL_NODES_MIN = 100  # a light node, too, shares slots with many others
 
 
 def slot_of(key: bytes) -> int:
-    """The slot of a key: crc16 (XMODEM) of the key, or of the text in its first non-empty `{…}` (hashtag)."""
+    """Returns the slot of a key as Redis Cluster does: the CRC16 of its hash tag `{…}`, or else of the whole key, modulo
+    16,384.
+    """
     # hot path
     if HASHTAG in key and (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
         key = key[start:end]
@@ -50,14 +52,20 @@ def slot_of(key: bytes) -> int:
 
 
 def tag_of(key: bytes) -> bytes:
-    """What `slot_of` hashes."""
+    """Returns the part of a key that decides its slot: the text between its first `{` and the next `}`, or else the whole
+    key.
+
+    An empty `{}` is no hash tag.
+    """
     if HASHTAG in key and (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
         return key[start:end]
     return key
 
 
 def own_range(number: int) -> int | None:
-    """Which of the `OWN_RANGES` a bucket has, by its number; None if it shares the slots of the others."""
+    """Returns the index of the range of slots that the bucket with this number has to itself, or None if it uses the shared
+    slots.
+    """
     return (number - OWN_NUMBERS) % GROUPED // OWN_NUMBERS_EACH if OWN_NUMBERS <= number < HINTS.number else None
 
 
@@ -66,13 +74,16 @@ def is_grouped(number: int) -> bool:
 
 
 def group_row(row_key: bytes) -> bytes:
-    """The row key under which a key is reserved: that of its hash tag, or that of the empty key in a grouped bucket (R12)."""
+    """Returns the row key that names the lease for this row's key, which all keys of its group share (R12).
+
+    It is the row key of the key's hash tag, or of the empty key in a grouped bucket.
+    """
     name = b"" if is_grouped(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) else tag_of(key_of(row_key))
     return row_key[:BUCKET_BYTES] + len(name).to_bytes(2, "big") + name
 
 
 def slots_of_bucket(number: int) -> range:
-    """The slots in which a bucket has its keys."""
+    """Returns the range of slots in which the bucket with this number keeps its keys."""
     own = own_range(number)
     if own is None:
         return range(SLOTS)
@@ -81,13 +92,13 @@ def slots_of_bucket(number: int) -> range:
 
 
 def slot_in(number: int, key: bytes) -> int:
-    """The slot of a key in the bucket with this number."""
+    """Returns the slot of a key in the bucket with this number."""
     slots = slots_of_bucket(number)
     return slots.start + slot_of(key) % len(slots)
 
 
 def slots_of_rows(row_keys: list[bytes]) -> list[int]:
-    """Returns the slots of row keys of one bucket that end with their keys, as all do but hints."""
+    """Returns the slot of each row key. All must be of one bucket and end with their keys, which hints do not."""
     # hot path
     if row_keys[0][0] >= _OWN_BUCKETS:
         return list(map(slot_of_row, row_keys))
@@ -95,19 +106,22 @@ def slots_of_rows(row_keys: list[bytes]) -> list[int]:
 
 
 def slot_of_row(row_key: bytes) -> int:
-    """The slot of a row key."""
+    """Returns the slot of a row key, which follows from the bucket and the key in it."""
     if row_key[0] >= _OWN_BUCKETS:
         return slot_in(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"), key_of(row_key))
     return slot_of(key_of(row_key))
 
 
 def slot_point(slot: int, slots: int = SLOTS) -> int:
-    """The point of a slot, if there are so many."""
+    """Returns the position of a slot on the hash ring of 2^128 points, if the ring has `slots` evenly spaced slots."""
     return slot * ((1 << CIRCLE_BITS) // slots)
 
 
 def points_of(name: str, weight: float) -> list[int]:
-    """The points of one node. If its weight changes, points are added or removed at the end, and none moves."""
+    """Returns the positions of a node's virtual nodes on the hash ring. Their number grows with the weight.
+
+    If the weight changes, points are added or removed at the end of the list, and none moves.
+    """
     prefix = name.encode() + b"#"
     count = max(VIRTUAL_NODES_MIN, round(VIRTUAL_NODES * weight))
     return [xxh3_128_intdigest(prefix + b"%d" % number) for number in range(count)]
@@ -119,7 +133,9 @@ def _sorted_points(name: str, weight: float) -> list[int]:
 
 
 def successors(slot: int, nodes: Sequence[tuple[str, float]]) -> list[str]:
-    """The names of these nodes (name, weight), in their order clockwise from a slot."""
+    """Returns the names of these nodes, given as (name, weight), in the order in which a clockwise walk from the slot meets
+    them.
+    """
     start = slot_point(slot)
 
     def distance(node: tuple[str, float]) -> int:
@@ -145,7 +161,7 @@ class Ring:
         self.first += [len(points)] * (slots - len(self.first))
 
     def walk(self, slot: int) -> Iterator[int]:
-        """The nodes in their order clockwise from a slot. The first N are Dynamo's preference list."""
+        """Yields the index of each node once, clockwise from the slot. The first N nodes are Dynamo's preference list."""
         first = self.first[slot]
         seen = set[int]()
         for index in chain(range(first, len(self._nodes)), range(first)):

@@ -16,15 +16,16 @@ SEGMENTS_MIN = 256  # With fewer, a node shares slots with too few others to han
 
 
 def runs_of(table: Iterable[object]) -> list[range]:
-    """Returns the slots of each run of equal entries."""
+    """Returns the range of indexes of each run of equal adjacent entries in the table."""
     ends = accumulate((len(list(run)) for _, run in groupby(table)), initial=0)
     return [range(start, end) for start, end in pairwise(ends)]
 
 
 def segments_of(table: Sequence[object]) -> list[range]:
-    """Returns for each slot its *segment*: the slots that move together with it.
+    """Returns for each slot its *segment*: the range of adjacent slots with the same owners that the planner moves together.
 
-    A short run is one segment. A long one is cut at fixed slots, so all plans together add at most `SEGMENTS_MIN` such cuts.
+    A short run of such slots is one segment. A long run is cut at fixed slots, so all plans together add at most SEGMENTS_MIN
+    cuts.
     """
     longest = max(1, len(table) // SEGMENTS_MIN)
     segments: list[range] = []
@@ -36,7 +37,7 @@ def segments_of(table: Sequence[object]) -> list[range]:
 
 
 def coalesced(table: Sequence[PreferenceList], most: int) -> list[PreferenceList]:
-    """Returns the sorted owners of each slot, in at most so many runs.
+    """Returns the sorted owners of each slot, simplified so that there are at most `most` runs of slots with equal owners.
 
     Short runs are merged, and get the nodes that hold most of their slots. The result ignores shares, racks and hosts.
     """
@@ -53,7 +54,7 @@ def coalesced(table: Sequence[PreferenceList], most: int) -> list[PreferenceList
 
 
 def _merged(runs: Sequence[range], shortest: int) -> list[range]:
-    """Returns the runs after each has absorbed those behind it until it has `shortest` slots."""
+    """Merges adjacent ranges of slots, so that each resulting range but the last has at least `shortest` slots."""
     starts = [0]
     for run in runs:
         if run.start - starts[-1] >= shortest:

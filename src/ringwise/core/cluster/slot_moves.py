@@ -71,17 +71,24 @@ from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_buc
 from ringwise.core.cluster.voters import choose_voters
 from ringwise.core.errors import ASK_STATUS
 
-# That a node copies, before they switch together. Each step is a document, which costs all nodes some time.
+# A node copies so many slots, which then switch together. Each step is a document, which costs all nodes some time.
 SLOTS_AT_ONCE = 8192
 
 
 def set_weight(document: Document, name: str, weight: float) -> Document | None:
-    """Gives a member another weight. With 0, it hands its data over and leaves."""
+    """Returns the next topology document, in which the named member has this weight, or None if it has the weight already.
+
+    With the weight 0, the member hands its data over and leaves.
+    """
     return set_weights(document, [_member(document, name)], weight)
 
 
 def set_weights(document: Document, changed: Sequence[Member], weight: float) -> Document | None:
-    """Gives all these members the weight."""
+    """Returns the next topology document, in which all members in `changed` have this weight, or None if they have it
+    already.
+
+    Raises ChangeRefused if the weight is invalid, the cluster is not formed, or too few members would be left for N copies.
+    """
     if all(member.weight == weight for member in changed):
         return None
     if not 0 <= weight <= WEIGHT_MAX:
@@ -96,16 +103,20 @@ def set_weights(document: Document, changed: Sequence[Member], weight: float) ->
 
 
 def set_pace(document: Document, keys_per_s: int) -> Document | None:
-    """How many keys a second each node copies at most, from now on; 0: as its settings say."""
+    """Returns the next topology document, with a limit on the keys per second that each node copies when slots move.
+
+    With 0, each node's own settings apply. Returns None if the limit is unchanged.
+    """
     if document.copy_keys_per_s == keys_per_s:
         return None
     return document.successor(copy_keys_per_s=keys_per_s)
 
 
 def remove(document: Document, name: str, node: NodeId) -> Document | None:
-    """Removes a member that will not come back. Other nodes copy its slots from their other owners.
+    """Returns the next topology document, which removes a member that will not come back, or None if it is removed already.
 
-    `node` is the id that the member had when the operator asked.
+    Other nodes then copy its slots from their other owners. `node` is the id that the member had when the operator asked; if
+    the name has another id now, it raises ChangeRefused.
     """
     if node in document.former_ids:
         return None
@@ -116,7 +127,11 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
 
 
 def remove_all(document: Document, removed: Sequence[Member], name: str, how: int = REMOVED) -> Document:
-    """Removes these members. A refusal calls them `name`."""
+    """Returns the next topology document, which removes these members.
+
+    Raises ChangeRefused, calling them `name`, if the cluster is not formed, another node is being filled, too few members
+    would be left, or they have the last copy of some keys.
+    """
     if not document.formed:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
     if set(document.bootstrapping).difference(each.id for each in removed):
@@ -131,9 +146,11 @@ def remove_all(document: Document, removed: Sequence[Member], name: str, how: in
 
 
 def remove_datacenters(document: Document, names: Collection[str], drop: Collection[str] = ()) -> Document | None:
-    """Removes all members of data centres that will not come back (T7).
+    """Returns the next topology document, which removes all members of these data centres, or None if they have no members
+    (T7).
 
-    `drop` must name exactly the buckets that have keys without a copy elsewhere. Otherwise it raises ChangeRefused.
+    `drop` must name exactly the buckets that have keys without a copy elsewhere, which are dropped. Otherwise it raises
+    ChangeRefused.
     """
     removed = [member for member in document.members if member.dc in names and member.id not in document.former_ids]
     if not removed:
@@ -160,7 +177,11 @@ def remove_datacenters(document: Document, names: Collection[str], drop: Collect
 
 
 def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
-    """Removes members that will not come back, however few are left (T8). Those that were leaving stay."""
+    """Returns the next topology document, which removes the lost members however few are left, or None if they are removed
+    already (T8).
+
+    Surviving members that were leaving stay. A slot that has lost all its owners begins empty on one survivor.
+    """
     removed = [member for member in document.members if member.id in lost and member.id not in document.former_ids]
     if not removed:
         return None
@@ -182,7 +203,9 @@ def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
 
 
 def _within(document: Document, rules: BucketRules) -> BucketRules:
-    """The rules without the data centres that have no members any more."""
+    """Returns a bucket's rules with N limited to the data centres that still have members. An R or W that is then too high
+    becomes "all".
+    """
     if isinstance(rules.n, int):
         return rules
     left = {member.dc for member in document.members if member.weight}
@@ -195,7 +218,11 @@ def _within(document: Document, rules: BucketRules) -> BucketRules:
 def _without_members(
     document: Document, removed: Sequence[Member], *, shares: bool = False, how: int = REMOVED
 ) -> Document:
-    """`shares`: the other owners share their records first, even if no data centre ends."""
+    """Returns the next topology document, in which these members are former members, and pending moves are cancelled.
+
+    With `shares`, the other owners of their slots must first share their records with each other. That is also required if a
+    whole data centre ends, N is changing, or such sharing is under way (T7).
+    """
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
     if not any(each.weight for each in members):
@@ -227,12 +254,19 @@ def _without_members(
 
 
 def end_sharing(document: Document, node: NodeId) -> Document:
-    """The other surviving owners have all that this one had when owners were removed (T4, T7)."""
+    """Returns the next topology document, which records that this surviving owner has shared its records after a removal (T4,
+    T7).
+
+    The other surviving owners then have all that it had.
+    """
     return document.successor(survivors=[each.id for each in document.waits_for_survivors if each.id != node])
 
 
 def _buckets_without_copy(document: Document) -> list[BucketRules]:
-    """Bucket 0 and those with slots of their own, if all owners of one of their slots are removed, or have lost their data."""
+    """Returns the rules of the buckets in which a removal has left some slot without an owner that has its data.
+
+    It lists only bucket 0 and buckets with slots of their own.
+    """
     empty = document.former_ids.union(document.lost, document.bootstrapping)
     orphans = {
         number
@@ -248,11 +282,11 @@ def _buckets_without_copy(document: Document) -> list[BucketRules]:
 
 
 def declare_lost(document: Document, name: str, node: NodeId | None = None) -> Document | None:
-    """Declares a member's data lost: an empty node with its name may take its place (T4).
+    """Returns the next topology document, in which a member's data count as lost, so that an empty node with its name may
+    replace it (T4).
 
-    Slots that move meanwhile stay where they are. They go on when that node has its data.
-
-    `node` is the id that the member had when the operator asked. None if another node has taken its place meanwhile.
+    Pending moves are cancelled, and planned again when the new node has its data. `node` is the id that the member had when
+    the operator asked. Returns None if the member was replaced meanwhile, or is already declared lost.
     """
     old = next((member for member in document.members if member.name == name), None)
     if old is None:
@@ -261,7 +295,10 @@ def declare_lost(document: Document, name: str, node: NodeId | None = None) -> D
 
 
 def declare_all_lost(document: Document, members: Sequence[Member]) -> Document | None:
-    """Declares the data of all these members lost. Returns None if they are so already."""
+    """Returns the next topology document, in which the data of these members count as lost, and pending moves are cancelled.
+
+    Returns None if they count as lost already, and no slot moves.
+    """
     ids = [member.id for member in members]
     lost = list(dict.fromkeys([*document.lost, *ids]))
     if lost == document.lost and not document.table.routes:
@@ -280,14 +317,15 @@ def declare_all_lost(document: Document, members: Sequence[Member]) -> Document 
 
 
 def keep_place(document: Document, node: NodeId) -> Document:
-    """A member that was declared lost is back with its data, and is a member like any other again."""
+    """Returns the next topology document, in which a member that has come back with its data no longer counts as lost."""
     return document.successor(lost=[each for each in document.lost if each != node])
 
 
 def abort(document: Document, down: Container[NodeId] = ()) -> Document:
-    """Takes back the change of members, or of N, that is under way. Slots that have moved already move back.
+    """Returns the next topology document, which takes back the change of members or of N that is under way.
 
-    A node that was joining leaves again. If it is `down`, it cannot do that, and is removed if no write can rest on it.
+    Slots that have already moved will move back, and a node that was joining leaves again. If that node is `down` and serves
+    no slot yet, it is removed instead. Raises ChangeRefused if no change is under way.
     """
     if not document.settled:
         raise ChangeRefused("no change of the members is under way")
@@ -309,15 +347,16 @@ def abort(document: Document, down: Container[NodeId] = ()) -> Document:
 
 
 def is_to_plan(document: Document) -> bool:
-    """Whether the members or their weights have changed, and no slot moves any more.
+    """Returns whether moves should be planned now: members or weights have changed, no slot moves, and no node is being
+    filled.
 
-    A node in the place of a lost one gets its data first: it would not copy slots that move meanwhile.
+    A replacement for a lost node gets its data first, because it would not copy slots that move meanwhile.
     """
     return document.unplanned and not (document.table.routes or document.bootstrapping)
 
 
 def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document:
-    """Plans the moves that lead to these owners."""
+    """Returns the next topology document, with the planned moves that lead each slot to its list in `owners`."""
     draft = _Draft(document)
     draft.plan(owners)
     planned = draft.document(unplanned=False, survivors=[])
@@ -325,24 +364,30 @@ def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document
 
 
 def new_owners(document: Document) -> set[NodeId]:
-    """The nodes that the next move of some slot makes an owner."""
+    """Returns the nodes that will become an owner of some slot with that slot's next move."""
     return {node for lists, _ in document.routes if len(lists) > 1 for node in lists[1] if node not in lists[0]}
 
 
 def can_start(document: Document, node: NodeId) -> bool:
-    """Whether slots are planned for the node, and it has no others to finish."""
+    """Returns whether the node can begin to copy slots: moves to it are planned, and none is in progress."""
     phases = {phase for lists, phase in document.routes if _arriving(lists) == node}
     return phases == {PLANNED}
 
 
 def start_copying(document: Document, *nodes: NodeId) -> Document | None:
-    """The nodes copy their next slots. None if they have none, or are not done with others."""
+    """Returns the next topology document, in which these nodes begin to copy their next batch of planned slots.
+
+    Returns None if none of them can begin, because it has no planned slots or has not finished its previous batch.
+    """
     draft = _Draft(document)
     return draft.document() if draft.start(nodes) else None
 
 
 def end_copying(document: Document, *nodes: NodeId) -> Document | None:
-    """The nodes have all data of their new slots, and answer reads. The earlier owners still get the writes."""
+    """Returns the next topology document, in which these nodes have copied their new slots and answer reads for them.
+
+    The earlier owners still get the writes. Returns None if the nodes were copying no slots.
+    """
 
     def copied(route: Route) -> Route:
         lists, phase = route
@@ -356,17 +401,23 @@ def end_copying(document: Document, *nodes: NodeId) -> Document | None:
 
 
 def end_moves(document: Document, *nodes: NodeId) -> Document | None:
-    """The earlier owners of the slots that the nodes have taken over are out. The nodes start with the next slots."""
+    """Returns the next topology document, in which the earlier owners are out of the slots that have switched to these nodes.
+
+    The nodes also begin to copy their next slots. Returns None if no slot has switched to them.
+    """
     return _next_step(document, partial(_ended, lambda lists: _arriving(lists) in nodes), *nodes)
 
 
 def gives_up(document: Document, node: NodeId) -> bool:
-    """Whether the node is to leave slots in which nobody takes its place."""
+    """Returns whether the node is planned to leave some slots without a successor, because N is being lowered."""
     return any(phase == PLANNED and _leaves_alone(node, lists) for lists, phase in document.routes)
 
 
 def give_up(document: Document, node: NodeId) -> Document | None:
-    """The node has no vote any more in the slots in which nobody takes its place."""
+    """Returns the next topology document, in which the node has no vote in the slots that it leaves without a successor.
+
+    It still gets their writes. Returns None if nothing changes.
+    """
 
     def given_up(route: Route) -> Route:
         return Route(route.lists, SWITCHED) if _leaves_alone(node, route.lists) else route
@@ -375,7 +426,10 @@ def give_up(document: Document, node: NodeId) -> Document | None:
 
 
 def end_giving_up(document: Document, node: NodeId) -> Document | None:
-    """The other owners of the slots that the node has given up have all that it has."""
+    """Returns the next topology document, in which the node is out of the slots that it leaves without a successor.
+
+    Propose it once the other owners have all that the node has. Returns None if nothing changes.
+    """
     return _next_step(document, partial(_ended, partial(_leaves_alone, node)))
 
 
@@ -392,7 +446,10 @@ def _next_step(document: Document, change: Callable[[Route], Route], *starts: No
 
 
 def depart(document: Document, node: NodeId) -> Document | None:
-    """A member that leaves is out. It has handed over everything, and says so itself."""
+    """Returns the next topology document, without a leaving member that has handed over all its slots.
+
+    The member proposes this itself. Returns None while it owns a slot, or any moves are pending or still to be planned.
+    """
     draft = _Draft(document)
     if draft.has_moves or document.unplanned or draft.owns(node):
         return None
@@ -400,10 +457,11 @@ def depart(document: Document, node: NodeId) -> Document | None:
 
 
 def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Machine]) -> list[PreferenceList]:
-    """The lists through which the owners of a slot change, one owner at a time. The last one is `planned`.
+    """Returns the preference lists through which a slot goes from `present` to `planned`, changing one owner at a time.
 
-    `host_of` has the machine of each owner. A new owner takes the place of one on its host, or else in its rack. So
-    if both `present` and `planned` have their copies on different hosts or racks, the lists between them do, too.
+    The last list is `planned`. `host_of` has the machine of each owner. A new owner replaces an owner on its own machine, or
+    else in its rack. So if both `present` and `planned` have their copies on different machines or racks, the lists between
+    them do, too.
     """
     leaving = [owner for owner in present if owner not in planned]
     lists: list[PreferenceList] = []
@@ -425,9 +483,10 @@ def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[Nod
 
 
 class _Draft:
-    """The table of the next document.
+    """A working copy of a topology document's table of owners, from which the next document is made.
 
-    Slots with the same number have the same route, so most changes look at a few hundred routes, and not at each slot.
+    Slots with the same number share a route: their current and future owners. So most changes look at a few hundred routes,
+    and not at each slot.
     """
 
     def __init__(self, document: Document, epoch: int = 0) -> None:
@@ -449,11 +508,14 @@ class _Draft:
         return any(node in lists[0] for lists, _ in self._used)
 
     def owners_beside(self, nodes: set[NodeId]) -> set[NodeId]:
-        """All nodes that store a slot together with one of these."""
+        """Returns all current and planned owners of the slots that any of these nodes owns now."""
         return {node for lists, _ in self._used if nodes.intersection(lists[0]) for owners in lists for node in owners}
 
     def change(self, change: Callable[[Route], Route]) -> bool:
-        """Gives each slot the route that `change` makes of its present one. Returns whether any slot has other replicas now."""
+        """Replaces each route by `change(route)`. Returns whether that changes which nodes store or serve any slot now.
+
+        Such slots are marked as changed in the new epoch.
+        """
         routes = list(map(change, self._routes))
         differ = [new.present != old.present for new, old in zip(routes, self._routes, strict=True)]
         self._routes = routes
@@ -461,7 +523,7 @@ class _Draft:
         return any(differ[number] for number in set(self._numbers))
 
     def touch(self, node: NodeId) -> None:
-        """The slots of this node have other replicas now, because it is no member any more."""
+        """Marks the slots that this node owns as changed in the new epoch, because the node is no member any more."""
         self._touch([node in lists[0] for lists, _ in self._routes])
 
     def _touch(self, touched: Sequence[bool]) -> None:
@@ -469,7 +531,7 @@ class _Draft:
         self._changed = [self._epoch if touched[number] else since for number, since in pairs]
 
     def plan(self, planned: Sequence[PreferenceList]) -> None:
-        """Plans the moves that lead to these owners."""
+        """Gives each slot a route from its current owners to its list in `planned`."""
         document = self._before
         members = {member.id: member for member in document.members}
         owners = document.owners()
@@ -485,7 +547,10 @@ class _Draft:
         self.change(lambda _: next(following))
 
     def start(self, nodes: Collection[NodeId]) -> bool:
-        """Begins to copy some slots to each node, unless it has others to finish. Returns whether there are any."""
+        """Puts up to SLOTS_AT_ONCE planned slots of each node into the phase COPYING. Returns whether any slot was started.
+
+        It skips a node that has an unfinished move.
+        """
         busy = {_arriving(lists) for lists, phase in self._used if phase != PLANNED}
         room = {node: SLOTS_AT_ONCE for node in nodes if node not in busy}
         copied: dict[int, tuple[NodeId, int]] = {}  # by the number of a route: its new owner, and its next number
@@ -502,9 +567,10 @@ class _Draft:
         return bool(slots)
 
     def cancel(self, lost: NodeId | None = None, *, is_removed: bool = False) -> None:
-        """Drops all moves, except those that a new owner answers reads for, if it is not lost. Those from a removed node end now.
+        """Cancels all moves, except those whose new owner already answers reads and is not the node `lost`.
 
-        An owner that has given up a slot gets its vote back, because it had all writes meanwhile.
+        With `is_removed`, such a move away from `lost` ends at once. An owner that was leaving a slot without a successor
+        gets its vote back, because it has had all writes meanwhile.
         """
 
         def cancelled(route: Route) -> Route:
@@ -523,8 +589,11 @@ class _Draft:
         return make_table_of_routes(members, self._routes, self._numbers, self._changed)
 
     def document(self, departed: NodeId | None = None, **changes: Any) -> Document:
-        """The next document. When no slot has to move any more, removed members are out, and the change ends with the last
-        member that leaves."""
+        """Returns the next topology document with this table, and with any further `changes`.
+
+        Once no slot has to move, the removed members and `departed` are dropped from the members. The change of the members
+        ends when no leaving member remains.
+        """
         before = self._before
         members = before.members
         former = before.former
@@ -548,9 +617,10 @@ class _Draft:
 def _route(
     present: PreferenceList, planned: PreferenceList, members: Mapping[NodeId, Member], former: Container[NodeId]
 ) -> Route:
-    """The lists from the present owners to the planned ones. If N becomes smaller, removed owners are out at once.
+    """Returns the route of a slot: the lists of owners through which it goes from `present` to `planned`.
 
-    One data centre changes after another (T7). Those that lose copies come last.
+    One data centre changes after another, and those that lose copies come last (T7). If N is lowered, removed owners are out
+    at once.
     """
     surplus = Counter(members[owner].dc for owner in present)
     surplus.subtract(members[owner].dc for owner in planned)
@@ -573,12 +643,14 @@ def _route(
 
 
 def _arriving(lists: Sequence[PreferenceList]) -> NodeId:
-    """The node that the next move makes an owner, or b""."""
+    """Returns the node that the next move of a route makes an owner, or b"" if there is none. `lists` are the route's lists
+    of owners.
+    """
     return next((node for node in lists[1] if node not in lists[0]), b"") if len(lists) > 1 else b""
 
 
 def _leaves_alone(node: NodeId, lists: Sequence[PreferenceList]) -> bool:
-    """Whether the node leaves with the next move, and nobody takes its place."""
+    """Returns whether the next move of a route takes the node out of the owners without a successor."""
     return len(lists) > 1 and len(lists[1]) < len(lists[0]) and node in lists[0] and node not in lists[1]
 
 
@@ -590,7 +662,10 @@ def _member(document: Document, name: str) -> Member:
 
 
 def _check_copies(document: Document, members: Sequence[Member], buckets: Sequence[BucketRules]) -> None:
-    """There is a member left for each copy of a key. A data centre may end as a whole, if the keys have copies elsewhere."""
+    """Raises ChangeRefused if these members would be too few for the copies that the buckets' keys have now.
+
+    A data centre may end as a whole, provided that each bucket has copies elsewhere.
+    """
     left = Counter(member.dc for member in members if member.weight)
     datacenter_of = {member.id: member.dc for member in document.members}
     present: Counter[str] = Counter()  # the most copies of a slot: there may be fewer members than N

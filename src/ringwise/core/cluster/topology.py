@@ -44,7 +44,7 @@ class BySlot(Generic[T]):
         self.replace([value], bytes(ALL_SLOTS))
 
     def replace(self, values: Sequence[T], numbers: Sequence[int]) -> None:
-        """`numbers`: by slot, the index of its value."""
+        """Replaces all values: each slot now has `values[numbers[slot]]`."""
         self._values = values
         self._numbers = numbers
 
@@ -58,12 +58,12 @@ class BySlot(Generic[T]):
         return map(self._values.__getitem__, self._numbers)
 
     def where(self, chosen: Callable[[T], bool]) -> bytes:
-        """A byte for each slot: 1 if `chosen` accepts its value, else 0."""
+        """Returns one byte for each slot: 1 if `chosen` is true for the slot's value, and otherwise 0."""
         return _slot_mask(bytes(map(chosen, self._values)), self._numbers)
 
 
 def _slot_mask(accepted: bytes, numbers: Sequence[int]) -> bytes:
-    """For each slot, the byte of `accepted` that its number names."""
+    """Returns one byte for each slot: `accepted[numbers[slot]]`."""
     if len(set(accepted)) == 1:
         return accepted[:1] * len(numbers)
     if len(accepted) <= 256:  # as in all small clusters
@@ -72,12 +72,17 @@ def _slot_mask(accepted: bytes, numbers: Sequence[int]) -> bytes:
 
 
 def _standing(document: Document) -> object:
-    """All that the replicas of a route depend on. Its owners are members, unless they are former ones."""
+    """Returns the parts of a document that, besides a slot's route, decide its `Replicas`. While they stay equal, cached ones
+    are valid.
+    """
     return document.former, document.bootstrapping, bool(document.survivors)
 
 
 class Topology:
-    """The arrays are changed in place, so references to them stay valid."""
+    """The current topology document, unpacked into tables in which a request looks up the owners of a slot.
+
+    The tables are changed in place, so references to them stay valid.
+    """
 
     def __init__(self) -> None:
         self.epoch = 0  # 0: no document yet
@@ -86,7 +91,7 @@ class Topology:
         self.format = 0  # of the document: all members know what came with it (T6)
         self.formed = False
         self.owners = BySlot[PreferenceList](())  # by slot: its preference list
-        self.serving = BySlot[PreferenceList](())  # those of them that have all data
+        self.serving = BySlot[PreferenceList](())  # by slot: the owners that have all data
         self.sets: list[Replicas] = [Replicas((), ())]  # the distinct sets of nodes that store a slot
         self.owner_set: list[int] = [0] * ALL_SLOTS  # by slot: index into `sets`
         self.slots = SLOTS  # so many are in use; the others, behind them, are for buckets with an N of their own
@@ -95,12 +100,12 @@ class Topology:
         self.members: dict[NodeId, Member] = {}
         self.bootstrapping: frozenset[NodeId] = frozenset()
         self.former: dict[NodeId, Former] = {}
-        self.formats: dict[NodeId, int] = {}  # the newest that each node can read, by its Hello (T6)
+        self.formats: dict[NodeId, int] = {}  # the newest format that each node can read, from its Hello (T6)
         self.me: NodeId = b""  # the node that has this topology. It is set before the first document
-        self.datacenter = ""  # of that node
-        self.rank = 0  # its place among the members of its data centre
+        self.datacenter = ""  # the data centre of this node
+        self.rank = 0  # the index of this node among the members of its data centre, sorted by id
         self.datacenter_of: dict[NodeId, str] = {}  # of members, and of removed ones that still are owners
-        self.distant: set[NodeId] = set()  # those of them in other data centres; changed in place
+        self.distant: set[NodeId] = set()  # the members in other data centres; changed in place
         self.spans_datacenters = False
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
         # These other members are slow, and the slowest has the highest grade (R6).
@@ -109,20 +114,23 @@ class Topology:
         self.nearest = BySlot[PreferenceList](())  # by slot: the serving owners, by `nearest_first`
         self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
         self._kinds: dict[Route, tuple[PreferenceList, Replicas]] = {}  # the next document mostly has the same
-        self._layout: tuple[bytes, list[int]] = (
-            b"",
-            [],
-        )  # `owner_set` was made of this table, and of the sets of its routes.
+        # `owner_set` was made of this table, and of the sets of its routes.
+        self._layout: tuple[bytes, list[int]] = (b"", [])
         self._set_sizes: dict[range, Counter[int]] = {}
 
     def set_sizes(self, slots: range) -> Counter[int]:
-        """Returns how many of a bucket's slots each of the `sets` has, by its index. The caller must not change it."""
+        """Returns how many of these slots each set of replicas has, by its index in `sets`. The caller must not change the
+        result.
+        """
         if slots not in self._set_sizes:
             self._set_sizes[slots] = Counter(self.owner_set[slots.start : slots.stop])
         return self._set_sizes[slots]
 
     def in_scope(self, number: int, scope: int) -> Replicas:
-        """The nodes of `sets[number]`, with votes for those that count in this scope (R10)."""
+        """Returns the replicas `sets[number]`, with votes only for the nodes that count in a consistency level's scope (R10).
+
+        The scope is EVERYWHERE, LOCAL (one data centre), or EACH (a majority in every data centre).
+        """
         replicas = self.sets[number]
         if scope == EVERYWHERE or not self.spans_datacenters:
             return replicas
@@ -136,23 +144,34 @@ class Topology:
         return scoped
 
     def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
-        """As `in_scope`, for sloppy levels: a node without owners nearby skips data centres in which no owner is up (R10)."""
+        """Returns the replicas `sets[number]` with the votes that count for a sloppy quorum in this scope (R10).
+
+        The result is that of `in_scope`, with one exception: if a local level uses another data centre, and no owner is up
+        there, it takes the first data centre in which an owner is up.
+        """
         replicas = self.in_scope(number, scope)
         if replicas.datacenter in (None, self.datacenter) or any(map(is_up, replicas.serving)):
             return replicas
         return next((part for part in self._parts(self.sets[number]) if any(map(is_up, part.serving))), replicas)
 
     def _parts(self, replicas: Replicas) -> list[Replicas]:
-        """The replicas in each data centre that has owners."""
+        """Splits a slot's replicas into one `Replicas` for each data centre that has owners, sorted by name."""
         return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]
 
     def may_be_alone(self, slot: int, nodes: Collection[NodeId]) -> bool:
-        """Whether these nodes are a majority of the owners in a data centre, so that no other one need have a write."""
+        """Returns whether these nodes are a majority of the slot's owners in some data centre.
+
+        They could then have acknowledged a write that no other node has.
+        """
         scope = self.in_scope(self.owner_set[slot], EACH)
         return any(part.is_majority(nodes) for part in scope.groups)
 
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:
-        """The replicas in one data centre. A slot never moves from one data centre to another in one step (T7)."""
+        """Returns the replicas in one data centre. The nodes elsewhere become `distant`: they get the writes, but have no
+        vote.
+
+        A slot never moves from one data centre to another in one step (T7), so both partners of a move are on the same side.
+        """
         here = {node for node in replicas.writers if self.datacenter_of[node] == datacenter}
         return Replicas(
             tuple(node for node in replicas.owners if node in here),
@@ -166,7 +185,10 @@ class Topology:
         )
 
     def _local_datacenter(self, owners: PreferenceList) -> str:
-        """That of this node. If it has none of the owners, all its nodes use the same other one."""
+        """Returns the data centre whose owners count for local levels: this node's own, if any of the owners is there.
+
+        Otherwise it returns the owners' first data centre by name, so that all nodes here use the same.
+        """
         names = {self.datacenter_of[owner] for owner in owners}
         return self.datacenter if self.datacenter in names else min(names, default="")
 
@@ -175,22 +197,22 @@ class Topology:
         return tuple(owner for owner in serving if self.datacenter_of[owner] == datacenter)
 
     def moved_last(self, slots: Sequence[int], epoch: int) -> int:
-        """Returns one of these slots whose owners have changed after the epoch, or else any of them."""
+        """Returns a slot among `slots` whose owners have changed after `epoch`. If there is none, it returns any of the slots."""
         # hot path
         return slots[0] if epoch >= self.changed_max else max(slots, key=self.changed.__getitem__)
 
     def stores(self, node: NodeId, slot: int) -> bool:
-        """Whether the node gets the writes of this slot."""
+        """Returns whether the node gets the writes of this slot, as an owner or as the extra node of a move."""
         return node in self.sets[self.owner_set[slot]].writers
 
     def slots_where(self, chosen: Callable[[Replicas], bool]) -> bytes:
-        """A byte for each slot: 1 if `chosen` accepts the nodes that store it, else 0."""
+        """Returns one byte for each slot: 1 if `chosen` is true for the slot's replicas, and otherwise 0."""
         return _slot_mask(bytes(map(chosen, self.sets)), self.owner_set)
 
     def current_member(self, node: NodeId) -> NodeId | None:
-        """The member that has this node's place now: itself, or the node that replaced it. None if no member has.
+        """Returns the node itself if it is a member, the member that has replaced it if it was replaced, and otherwise None.
 
-        A newcomer with the name of a member that has left, or was removed, has another place.
+        A newcomer that only reuses the name of a member which has left or was removed is no replacement.
         """
         if node in self.members or node not in self.former:
             return node if node in self.members else None
@@ -201,11 +223,15 @@ class Topology:
         return next((member.id for member in self.members.values() if member.name == name), None)
 
     def name_of(self, node: NodeId) -> str:
-        """The name of a member, or the id of another node."""
+        """Returns the name of a member, or the id in hex of a node that is no member."""
         return self.members[node].name if node in self.members else node.hex()
 
     def check_member(self, node: NodeId) -> None:
-        """Raises NotReady before the first document and in a restore (S8), and Replaced for a former member (T4)."""
+        """Checks that the node may serve requests.
+
+        Raises NotReady before the first topology document and during a restore (S8), and Replaced if the node is a former
+        member (T4).
+        """
         if not self.epoch:
             raise NotReady("this node is in no cluster yet")
         if not self.formed and self.document is not None and self.document.restoring:
@@ -215,20 +241,26 @@ class Topology:
             raise Replaced(former.story)
 
     def allows(self, feature: Format) -> bool:
-        """Whether all members know the feature (T6). False without a document."""
+        """Returns whether all members know the feature, so that it may be used (T6). Without a topology document, it returns
+        False.
+        """
         return self.format >= feature
 
     def older_members(self, document: Document, needed: int) -> list[str]:
-        """The names of the document's members that may be unable to read this format (T6).
+        """Returns the names of the document's members that may be unable to read the format `needed` (T6).
 
-        A member that was down since this node started is assumed to read the present document and `FORMAT_BEFORE`, and no more.
+        A member that has been down since this node started is assumed to read the current format and FORMAT_BEFORE, but no
+        newer format.
         """
         known = max(self.format, FORMAT_BEFORE)
         members = [member for member in document.members if member.id not in document.former_ids]
         return [member.name for member in members if self.formats.get(member.id, known) < needed]
 
     def install(self, document: Document) -> bool:
-        """Puts a decided document in force. False if it is not newer, or belongs to another cluster."""
+        """Makes a decided document the current one, and rebuilds all tables from it.
+
+        Returns False, and changes nothing, if the document is not newer or belongs to another cluster.
+        """
         if self.document is not None and (document.cluster != self.document.cluster or document.epoch <= self.epoch):
             return False
         is_alike = self.document is not None and _standing(self.document) == _standing(document)
@@ -286,7 +318,12 @@ class Topology:
         self.nearest.derive(self.serving, cache(self.nearest_first) if self.distances else None)
 
     def _distances(self, document: Document) -> dict[NodeId, int]:
-        """A slow member is the farthest one of this data centre, because a distant one may not take its place (R12)."""
+        """Returns how far each other member is from this node, by machine and rack, or {} if all in this data centre are
+        equally far.
+
+        A slow member ranks behind the other members of this data centre, but before other data centres, whose members may not
+        take its place (R12).
+        """
         machines = {member.id: machine_of(member) for member in document.members}
         own = machines.pop(self.me, None)
         distances = {node: distance(own, machine) for node, machine in machines.items()} if own else {}
@@ -296,8 +333,12 @@ class Topology:
         return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
 
     def nearest_first(self, owners: PreferenceList) -> PreferenceList:
-        """Returns the owners with those on this machine first, and then those in its rack (R1). If this node is one of them,
-        their order stays, because an owner forwards only in order to reach the first one."""
+        """Returns the owners sorted by distance: first those on this machine, then those in its rack, and slow owners late
+        (R1).
+
+        If this node is an owner itself, the order stays as it is, because an owner forwards only in order to reach the first
+        owner.
+        """
         if not self.distances or self.me in owners:
             return owners
         return tuple(sorted(owners, key=self.distances.__getitem__))
@@ -315,7 +356,9 @@ class Topology:
         return Replicas(owners, self._serving(owners), filling=filling, removed=removed)
 
     def _kind(self, route: Route) -> tuple[PreferenceList, Replicas]:
-        """The preference list and the replicas of a slot with this route."""
+        """Returns the preference list and the `Replicas` of a slot with this route. During a move, the latter include the
+        extra node.
+        """
         lists, phase = route
         present = lists[0]
         if phase == PLANNED:

@@ -16,10 +16,11 @@ VOTERS_MAX = 7  # three may be down; more voters would only make every change sl
 
 
 def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
-    """Returns an odd number of voters: a fourth would need one more vote, and tolerate no more failures than three.
+    """Returns the members that will vote on the next topology document: an odd number, and at most seven.
 
-    Data centres alternate, and so do the racks and machines in each, so that the loss of one costs few votes. As far as that
-    allows, the present `voters` stay. There are fewer than seven if more machines may then fail: five machines have five voters.
+    A fourth voter would need one more vote, and tolerate no more failures than three. Data centres alternate, and so do the
+    racks and machines in each, so that the loss of one costs few votes. As far as that allows, the current `voters` stay.
+    There are fewer than seven if more machines may then fail: five machines have five voters.
     """
     seats = {node: seat for seat, node in enumerate(voters)}
     candidates = sorted(members, key=lambda member: seats.get(member.id, len(seats)))
@@ -37,6 +38,6 @@ def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[N
 
 
 def _failures_tolerated(voters: Sequence[Member]) -> int:
-    """Returns how many machines may fail, whichever they are, while a majority of these voters is left."""
+    """Returns how many machines may fail, in the worst case, while a majority of these voters is still up."""
     largest_first = sorted(Counter(map(machine_of, voters)).values(), reverse=True)
     return sum(2 * lost < len(voters) for lost in accumulate(largest_first))

@@ -21,12 +21,12 @@ class _Broadcast(msgspec.Struct):
     bytes: int = 0  # not measured yet
 
     def __lt__(self, other: _Broadcast) -> bool:
-        """The one that was sent less often comes first, then the newer one."""
+        """Orders updates by priority: the update that was sent less often comes first, and among equals the newer update."""
         return (self.sent, -self.number) < (other.sent, -other.number)
 
 
 class Broadcasts:
-    """The queue of one node."""
+    """The queue of updates about members that this node still has to gossip, with at most one for each member."""
 
     def __init__(self) -> None:
         self._queue: dict[NodeId, _Broadcast] = {}
@@ -46,7 +46,10 @@ class Broadcasts:
         self._queue.clear()
 
     def take(self, room_bytes: int, transmissions: int) -> list[Update]:
-        """The next updates that fit. An update leaves the queue after so many transmissions."""
+        """Returns the least often sent updates that fit into `room_bytes`, and counts them as sent.
+
+        An update leaves the queue once it has been sent `transmissions` times.
+        """
         updates: list[Update] = []
         for broadcast in heapq.nsmallest(room_bytes // _UPDATE_BYTES_MIN, self._queue.values()):
             broadcast.bytes = broadcast.bytes or size(broadcast.update)

@@ -22,11 +22,11 @@ from ringwise.core.peers.requests import Peers
 
 Watcher = Callable[[NodeId, State, State], None]  # of a member: node, state before, state after
 
-DATAGRAMS_MAX = 4_096  # that wait to be sent; further ones are lost, as in a network
+DATAGRAMS_MAX = 4_096  # So many datagrams may wait to be sent. Further datagrams are lost, as in a network.
 
 
 class Liveness:
-    """The membership protocol in a node."""
+    """Runs the SWIM membership protocol in a node: it passes packets in and out, and tells the node which members are dead."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Liveness:
         return self._membership.next_due_ms
 
     def receive(self, payload: bytes, now_ms: float) -> None:
-        """A packet, from a datagram or a link. It may be damaged."""
+        """Processes a gossip packet that has arrived as a datagram or over a link. A damaged packet is counted and ignored."""
         self._update_members(now_ms)
         self._membership.receive(payload, now_ms)
         self._drain()
@@ -73,17 +73,19 @@ class Liveness:
         self._drain()
 
     def leave(self, now_ms: float) -> None:
-        """A clean stop begins."""
+        """Tells the other members that this node is stopping cleanly."""
         self._membership.leave(now_ms)
         self._drain()
 
     @property
     def moves(self) -> int:
-        """How often an address has changed: tells the runtime when to look at `addresses` again."""
+        """Returns how often the address of a member has changed, so that the runtime knows when to call `addresses` again."""
         return self._membership.moves
 
     def addresses(self) -> dict[NodeId, tuple[str, int]]:
-        """The peer port of each other member: the one that it announced, or else the one in the document."""
+        """Returns the host and peer port of each other member: as the member has announced them, or else from the topology
+        document.
+        """
         addresses: dict[NodeId, tuple[str, int]] = {}
         for member in self._topology.members.values():
             if member.id != self._me:
@@ -92,7 +94,7 @@ class Liveness:
         return addresses
 
     def counters(self) -> dict[str, int]:
-        """Since the start of this node."""
+        """Returns the node's current health score, and the counters of gossip since the node started, by name."""
         membership = self._membership
         return {
             "health": membership.health,

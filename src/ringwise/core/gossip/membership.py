@@ -71,7 +71,10 @@ class Change(NamedTuple):
 
 
 class Membership:
-    """The protocol on one node. It adds packets to `outbox` and results to `changes`, and gets the time as an argument."""
+    """One node's side of the SWIM protocol, which finds out which members are up.
+
+    It adds packets to `outbox` and changes of members' states to `changes`, and gets the time as an argument.
+    """
 
     def __init__(
         self,
@@ -94,7 +97,7 @@ class Membership:
         self.overflowed = 0  # packets that did not fit into the outbox
         self.moves = 0  # changes of members' addresses
         self.broadcasts = Broadcasts()
-        self.early_syncs = EARLY_SYNCS  # that are still to come
+        self.early_syncs = EARLY_SYNCS  # how many early syncs are still to come
         self._address = address
         self._believes = believes
         self._self = Update(me, generation, State.ALIVE, address if generation else None)
@@ -106,7 +109,9 @@ class Membership:
         self._probe_ms = self._gossip_ms = self._sync_ms = self._dead_ms = math.inf  # until there are other members
 
     def set_members(self, members: Mapping[NodeId, Address], now_ms: float) -> None:
-        """Takes over the members of the topology document. Packets of other nodes are ignored."""
+        """Sets the members to those of the topology document, and starts probing once there is a peer. Other nodes' packets
+        are ignored.
+        """
         for node in self._roster.set_members(members):
             self._suspects.pop(node, None)
             self._probes.end(node)
@@ -121,7 +126,9 @@ class Membership:
             self._broadcast(self._self, now_ms)
 
     def handle_timer(self, now_ms: float) -> None:
-        """Does all that is due."""
+        """Does the periodic work that is due: probes, timeouts of suspicions, gossip, a ping to a dead member, and a full
+        sync.
+        """
         self._catch_up(now_ms)
         self._continue_probes(now_ms)
         self._check_suspects(now_ms)
@@ -142,7 +149,7 @@ class Membership:
             self._sync(now_ms)
 
     def receive(self, payload: bytes, now_ms: float) -> None:
-        """Processes a packet, or any other bytes."""
+        """Merges the updates in a packet, and answers the packet. Invalid bytes and packets from strangers are only counted."""
         self._catch_up(now_ms)
         try:
             packet = decode(payload)
@@ -169,7 +176,7 @@ class Membership:
             self._correct(sender, packet.me, self._self is not before, now_ms)
 
     def leave(self, now_ms: float) -> None:
-        """A clean stop: tells as many members as possible at once."""
+        """Announces that this node is stopping cleanly, directly to as many members as possible, and stops probing."""
         self._announce(Update(self.me, self._self.incarnation, State.LEFT, self._self.address), now_ms)
         self._probes.clear()
         self._suspects.clear()
@@ -180,37 +187,40 @@ class Membership:
             self._post_updates(peer, reliable=True)
 
     def link_broken(self, node: NodeId, now_ms: float) -> None:
-        """The TCP link to a member broke: probes the member now."""
+        """Probes a member at once, because the TCP link to it has broken. Does nothing if the member is already dead or has
+        left.
+        """
         peer = self._roster.peers.get(node)
         if peer is not None and not peer.departed and self._self.state == State.ALIVE:
             self._catch_up(now_ms)
             self._probe(peer, now_ms)
 
     def link_made(self, node: NodeId, now_ms: float) -> None:
-        """There is a TCP link to a member. If the member counts as dead, or nothing was heard of it yet, it gets a ping over the
-        link,
-        and the two exchange their states and addresses."""
+        """Pings a member over a new TCP link, if it counts as dead or departed, or nothing was heard of it yet.
+
+        The two nodes thereby exchange their states and addresses.
+        """
         peer = self._roster.peers.get(node)
         if peer is not None and (peer.departed or not peer.incarnation) and self._self.state == State.ALIVE:
             self._catch_up(now_ms)
             self._ping(peer, reliable=True)
 
     def state(self, node: NodeId) -> State:
-        """DEAD if the node is no member."""
+        """Returns the state of a node as this node sees it, or DEAD if the node is no member."""
         if node == self.me:
             return self._self.state
         peer = self._roster.peers.get(node)
         return State.DEAD if peer is None else peer.state
 
     def address(self, node: NodeId) -> Address | None:
-        """None if the node is no member."""
+        """Returns the address of a member as this node knows it, or None if the node is no member."""
         if node == self.me:
             return self._address
         peer = self._roster.peers.get(node)
         return None if peer is None else peer.address
 
     def incarnation(self, node: NodeId) -> int:
-        """0 if nothing was heard of the node."""
+        """Returns the newest known incarnation number of a node, or 0 if nothing was heard of it."""
         if node == self.me:
             return self._self.incarnation
         peer = self._roster.peers.get(node)
@@ -218,12 +228,12 @@ class Membership:
 
     @property
     def health(self) -> int:
-        """The score of Lifeguard: 0 is healthy."""
+        """Returns Lifeguard's score of this node's own health. 0 is healthy, and higher scores stretch its timeouts."""
         return self._awareness.score
 
     @property
     def next_due_ms(self) -> float:
-        """When `handle_timer` has something to do again, if nothing arrives before."""
+        """Returns the time at which `handle_timer` next has work to do, unless a packet arrives earlier."""
         due_ms = min(self._probe_ms, self._sync_ms, self._dead_ms, self._probes.due_ms)
         if self.broadcasts:
             due_ms = min(due_ms, self._gossip_ms)
@@ -235,7 +245,11 @@ class Membership:
         return [peer.suspicion for peer in self._suspects.values() if peer.suspicion]
 
     def _catch_up(self, now_ms: float) -> None:
-        """After a pause of this process, postpones all that was due: answers may wait in its buffers."""
+        """Postpones the deadlines of probes and suspicions if this process has been paused, since answers may wait unread in
+        its buffers.
+
+        After a pause of more than a probe interval, it drops the running probes, and worsens this node's health score.
+        """
         late_ms = now_ms - self.next_due_ms
         if late_ms <= self.preset.probe_timeout_ms / 4:
             return
@@ -260,17 +274,24 @@ class Membership:
             self._ping(peer, probe.number)
 
     def _ping(self, peer: Peer, number: int | None = None, *, reliable: bool = False) -> None:
-        """Without the number of a probe, the answer matters only for the updates in it."""
+        """Sends a ping to a member, as a datagram, or with `reliable` over the TCP link.
+
+        `number` ties the answer to a probe. Without it, the answer matters only for the updates that it carries.
+        """
         number = self._probes.next_number() if number is None else number
         self._post(peer, Ping(self._self, self._updates_for(peer), number, peer.node, reliable), reliable)
 
     def _ping_both_ways(self, peer: Peer) -> None:
-        """By datagram, and over the link."""
+        """Pings a member twice: by datagram, and over the TCP link."""
         self._ping(peer)
         self._ping(peer, reliable=True)
 
     def _continue_probes(self, now_ms: float) -> None:
-        """The next step of probes and relays that got no answer in time."""
+        """Takes the next step of each probe that has got no answer in time.
+
+        After the direct ping, it asks helpers and pings over TCP. After that, it suspects the member. It also sends a Nack
+        for each overdue ping that it has made for another member.
+        """
         if now_ms < self._probes.due_ms:
             return
         for probe in self._probes.overdue(now_ms):
@@ -330,7 +351,10 @@ class Membership:
     # -- states
 
     def _merge(self, update: Update, now_ms: float) -> None:
-        """Applies an update, and passes it on if it was news."""
+        """Applies an update about a member, and gossips it on if it is news or a new confirmation of a suspicion.
+
+        A wrong update about this node itself is refuted.
+        """
         peer = self._roster.peers.get(update.node)
         if peer is None:
             if update.node == self.me:
@@ -368,7 +392,9 @@ class Membership:
         self._suspects[peer.node] = peer
 
     def _check_suspects(self, now_ms: float) -> None:
-        """Sends a last ping to suspects whose time is up. Those that do not answer it in time are dead."""
+        """Sends a last ping to each suspect whose suspicion has timed out, and declares a suspect dead if that ping times out
+        too.
+        """
         timeout_ms = self._awareness.scaled(self.preset.probe_timeout_ms)
         for peer in list(self._suspects.values()):
             suspicion = peer.suspicion
@@ -381,7 +407,10 @@ class Membership:
                 self._merge(Update(peer.node, peer.incarnation, State.DEAD, peer.announced_address, self.me), now_ms)
 
     def _refute(self, update: Update, now_ms: float) -> None:
-        """Another member says something wrong about this node: announces the truth with a higher incarnation."""
+        """Announces this node as alive with a higher incarnation, if another member's update says something wrong about it.
+
+        Updates that are true or outdated are ignored.
+        """
         mine = self._self
         if mine.state == State.LEFT or not mine.incarnation <= update.incarnation < INCARNATION_MAX or update == mine:
             return
@@ -425,14 +454,22 @@ class Membership:
         self._post(peer, Sync(self._self, updates, answer), reliable=True)
 
     def _correct(self, sender: Peer, announced: Update, refuted: bool, now_ms: float) -> None:
-        """Answers a member that accused this node, or that does not know that it counts as suspect, dead or outdated."""
+        """Sends updates to a member whose accusation this node has just refuted, or that does not know how this node sees it.
+
+        The latter is a member that announces itself as alive, but counts as suspect or dead here, or uses an old incarnation.
+        It is corrected at most every CORRECTION_MS.
+        """
         unaware = announced.state == State.ALIVE and (sender.outdated_address or sender.state != State.ALIVE)
         if refuted or (unaware and now_ms - sender.corrected_ms >= CORRECTION_MS):
             sender.corrected_ms = now_ms
             self._post_updates(sender)
 
     def _updates_for(self, peer: Peer) -> list[Update]:
-        """The updates of the next packet to a member: first, if it is in doubt, the one about itself."""
+        """Returns as many queued updates as fit into the next packet to a member, and counts them as sent.
+
+        If the member does not count as alive, or uses an old incarnation, the update about itself comes first, so that it can
+        refute that.
+        """
         room = DATAGRAM_BYTES_MAX - HEADER_BYTES - size(self._self)
         first = [peer.as_update(self.me)] if peer.state != State.ALIVE or peer.outdated_address else []
         room -= sum(map(size, first))

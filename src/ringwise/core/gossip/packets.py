@@ -44,7 +44,7 @@ class Address(msgspec.Struct, array_like=True, frozen=True, order=True):
 
 
 class State(enum.IntEnum):
-    """Within an incarnation, the greater state wins. A newer incarnation wins over all states."""
+    """The state of a member. Within an incarnation, the greater state wins. A newer incarnation wins over all states."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -57,9 +57,8 @@ class Update(msgspec.Struct, array_like=True, frozen=True):
     incarnation: Annotated[int, Meta(ge=0, le=INCARNATION_MAX)]
     state: State
     address: Address | None  # None if the incarnation is 0, and only then
-    accuser: Annotated[bytes, Meta(max_length=NODE_ID_BYTES)] = (
-        b""  # of a suspect: tells independent confirmations apart
-    )
+    # The member that suspects the node. It tells independent confirmations apart.
+    accuser: Annotated[bytes, Meta(max_length=NODE_ID_BYTES)] = b""
 
 
 class _Packet(msgspec.Struct, array_like=True, frozen=True):
@@ -93,7 +92,7 @@ class Updates(_Packet, frozen=True, tag=5):
 
 
 class Sync(_Packet, frozen=True, tag=6):
-    """All that the sender knows. The receiver answers with the same (push-pull)."""
+    """Carries all that the sender knows about the members. The receiver answers with a Sync of its own (push-pull)."""
 
     answer: bool
 
@@ -117,7 +116,7 @@ def encode(packet: Packet) -> bytes:
 
 
 def decode(payload: bytes) -> Packet:
-    """Raises BadPacket."""
+    """Decodes a gossip packet. Raises BadPacket if it is too long, malformed, of another version, or has an invalid sender."""
     if len(payload) > SYNC_BYTES_MAX or payload[:1] != _PREFIX:
         raise BadPacket(f"{len(payload)} bytes that do not begin with version {VERSION}")
     try:
@@ -130,14 +129,16 @@ def decode(payload: bytes) -> Packet:
 
 
 def is_valid(update: Update) -> bool:
-    """Whether the incarnation and the address belong together, and the host can be one."""
+    """Returns whether an update is well formed: it has an address exactly if its incarnation is above 0, and the host is
+    ASCII.
+    """
     if update.address is None:
         return update.incarnation == 0
     return update.incarnation > 0 and update.address.host.isascii()
 
 
 def size(update: Update) -> int:
-    """In bytes."""
+    """Returns the size of the encoded update in bytes."""
     return len(_encoder.encode(update))
 
 

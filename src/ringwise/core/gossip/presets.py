@@ -15,6 +15,8 @@ import msgspec
 
 
 class Preset(msgspec.Struct, frozen=True, kw_only=True):
+    """The intervals, timeouts and counts of the gossip protocol for one kind of network."""
+
     name: str
     probe_interval_ms: float  # each node probes one member in each interval
     probe_timeout_ms: float  # several round trips; then helpers ping the member for the rest of the interval
@@ -31,16 +33,20 @@ class Preset(msgspec.Struct, frozen=True, kw_only=True):
     health_max: int = 8  # makes timeouts and intervals up to nine times as long (Lifeguard's S)
 
     def suspicion_ms(self, members: int) -> tuple[float, float]:
-        """The shortest and the longest time of a suspicion. Beyond 100 members, updates travel longer, and so it grows."""
+        """Returns the shortest and the longest time for which a member stays suspect. Both grow beyond 100 members, as
+        updates travel longer.
+        """
         shortest = self.suspicion_min_ms * max(1.0, math.log10(max(members, 1)) / 2)
         return shortest, shortest * self.suspicion_max_factor
 
     def sync_ms(self, members: int) -> float:
-        """Larger clusters compare less often, because a Sync has an update for each member."""
+        """Returns the interval between two full syncs. It grows beyond 32 members, because a Sync has an update for each
+        member.
+        """
         return self.sync_interval_ms * max(1.0, math.log2(max(members, 1)) - 4)
 
     def transmissions(self, members: int) -> int:
-        """How often a node sends one update."""
+        """Returns how many times a node sends each update in a cluster of this size."""
         return self.retransmit * math.ceil(math.log10(members + 1))
 
 

@@ -39,7 +39,7 @@ class Relay(msgspec.Struct):
 
 
 class Probes:
-    """The probes and relays of one node."""
+    """Keeps a node's unfinished SWIM probes, and its relays: the pings that it has sent on behalf of other members."""
 
     def __init__(self, preset: Preset, rng: random.Random) -> None:
         self.due_ms = math.inf  # when the next probe or relay is due
@@ -53,7 +53,10 @@ class Probes:
         return self._number
 
     def begin(self, target: NodeId, timeout_ms: float, interval_ms: float, now_ms: float) -> Probe | None:
-        """A new probe, or None if the member is being probed."""
+        """Registers and returns a new probe of a member, or returns None if the member is already being probed.
+
+        The direct ping times out after `timeout_ms`, and the whole probe after `interval_ms`.
+        """
         if target in self._probes:
             return None
         probe = Probe(target, self.next_number(), now_ms + timeout_ms, now_ms + interval_ms)
@@ -66,7 +69,9 @@ class Probes:
         return probe if probe is not None and probe.number == number else None
 
     def relay(self, requester: NodeId, number: int, target: NodeId, now_ms: float) -> Relay | None:
-        """A new relay, or None if there are too many."""
+        """Registers and returns a relay for the probe `number` of the requester, or returns None if there are already
+        RELAYS_MAX.
+        """
         if len(self._relays) >= RELAYS_MAX:
             return None
         nack_ms = now_ms + self._preset.probe_timeout_ms * NACK_SHARE
@@ -77,7 +82,9 @@ class Probes:
         return relay
 
     def end_relay(self, target: NodeId, number: int) -> Relay | None:
-        """The target answered this ping: the relay that it was for."""
+        """Removes and returns the relay whose ping `number` the target has answered, or returns None if there is no such
+        relay.
+        """
         relay = self._relays.get(number)
         if relay is None or relay.target != target:
             return None
@@ -86,7 +93,7 @@ class Probes:
         return relay
 
     def overdue(self, now_ms: float) -> list[Probe]:
-        """The probes that need their next step now."""
+        """Returns the probes whose deadline has passed, and moves the deadline of each to the end of the whole probe."""
         overdue = [probe for probe in self._probes.values() if probe.due_ms <= now_ms]
         for probe in overdue:
             probe.due_ms = probe.ends_ms
@@ -94,7 +101,7 @@ class Probes:
         return overdue
 
     def overdue_relays(self, now_ms: float) -> list[Relay]:
-        """The relays that need a nack now. Drops those whose time is over."""
+        """Returns the relays whose requester should now get a Nack, each only once. Drops the relays whose time is over."""
         overdue = [relay for relay in self._relays.values() if relay.due_ms <= now_ms]
         to_nack = [relay for relay in overdue if not relay.nacked]
         for relay in overdue:
@@ -106,7 +113,7 @@ class Probes:
         return to_nack
 
     def postpone(self, milliseconds: float) -> None:
-        """This process was paused, so answers may not have been read yet."""
+        """Moves all deadlines back by the length of a pause of this process, during which it could not read answers."""
         for each in self._unfinished():
             each.due_ms += milliseconds
             each.ends_ms += milliseconds

@@ -32,6 +32,8 @@ PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is 
 
 
 class Readiness:
+    """Decides whether clients should use this node, by comparing how well it serves with the reports of its peers."""
+
     def __init__(
         self,
         me: NodeId,
@@ -56,7 +58,10 @@ class Readiness:
         self._faults: list[str] = []  # severe conditions
 
     def why_not(self, stage: int = LINKED) -> str | None:
-        """Why clients should use other nodes, or None. A rollout asks with SETTLED."""
+        """Returns the reason why clients should use other nodes instead of this node, or None if it is ready.
+
+        `stage` is how far the node's start must have come. A rolling restart asks with SETTLED.
+        """
         self.update()
         if absence := self.absence():
             return absence
@@ -81,28 +86,39 @@ class Readiness:
         return None
 
     def why_no_quorum(self) -> str | None:
-        """Why this node cannot serve quorums for every key, or None. All nodes may have the same reason."""
+        """Returns why this node is not ready, has a severe condition, or cannot reach a majority for every slot. Otherwise
+        returns None.
+
+        Unlike with `why_not`, all nodes may have such a reason at once.
+        """
         return self.why_not() or self._shortfall()
 
     @property
     def is_whole(self) -> bool:
-        """Whether no node can serve better, as of the last `update`."""
+        """Returns whether this node had no severe condition, and reached a majority for every slot, at the last `update`."""
         return not self._faults and self._slots == SLOTS
 
     def report(self) -> ReadyProbe:
-        """The answer to a peer's probe."""
+        """Returns the answer to a peer's probe: whether this node is ready, and how well it serves."""
         is_ready = self.why_not() is None
         return ReadyProbe(is_ready, Standing(len(self._faults), self._slots, self.stage, self.up))
 
     def note_report(self, peer: NodeId, is_ready: bool, standing: Standing) -> None:
-        """Of the nodes that the peer reaches, it keeps only those that are not in `up`, such as this one. With whole lists,
-        each answer to a probe would take time with the square of the members."""
+        """Stores a peer's report of whether it is ready and how well it serves, and resets its count of missed probes.
+
+        Of the nodes that the peer reaches, only those outside `up` are kept, such as this node. With whole lists, each answer
+        to a probe would take time with the square of the number of members.
+        """
         further = sorted(set(standing.reaches).difference(self.up))
         self.missed[peer] = 0
         self.reports[peer] = is_ready, structs.replace(standing, reaches=further)
 
     def update(self) -> None:
-        """Looks at the links and conditions again."""
+        """Works out again which members this node reaches and which severe conditions it has, and advances `stage` if
+        possible.
+
+        If the members, the epoch or the number of such conditions has changed, the peers' reports are discarded.
+        """
         topology = self._topology
         self._faults = [each.text for each in self._conditions.all() if each.severe]
         up = [member for member in topology.members if member != self._me and self._is_up(member)]
@@ -119,7 +135,11 @@ class Readiness:
             self.stage = SETTLED
 
     def absence(self) -> str | None:
-        """Why there is no cluster to be ready in, or None. No report changes that, only a new topology."""
+        """Returns a reason if this node is no member, or the cluster still waits for expected members. Otherwise returns
+        None.
+
+        Only a new topology can change that, and no report of a peer.
+        """
         topology = self._topology
         expected = self._config.members_expected
         if self._me not in topology.members:
@@ -134,7 +154,11 @@ class Readiness:
         return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"
 
     def _is_cut_off(self) -> bool:
-        """Whether it is alone in its data centre, where others may serve without it. One other node alone is no better off."""
+        """Returns whether this node lacks majorities and reaches nobody in its data centre, while others there may serve
+        without it.
+
+        That normally takes two other running members, since a single other node is no better off.
+        """
         topology = self._topology
         others = topology.members.keys() - topology.distant - {self._me}
         if self._slots == SLOTS or not others.isdisjoint(self.up):
@@ -155,7 +179,7 @@ class Readiness:
         return f"{self._topology.name_of(down[0])} on the same machine is not up yet" if down else None
 
     def _missing_data(self) -> str | None:
-        """Returns which process of this machine is being filled in the place of a lost member, or None.
+        """Returns a text that names a process of this machine which is still being filled in place of a lost member, or None.
 
         A new member is not waited for, because its slots have all their copies on their earlier owners meanwhile.
         """
@@ -163,7 +187,7 @@ class Readiness:
         return f"{self._topology.name_of(filling[0])} is still copying its data from other owners" if filling else None
 
     def _own_processes(self) -> set[NodeId]:
-        """Returns the members that a rollout stops together with this one, including itself."""
+        """Returns the members that a rolling restart stops together with this node, including this node."""
         if not self._config.shares_ports:
             return {self._me}
         members = self._topology.members

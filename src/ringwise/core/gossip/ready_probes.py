@@ -36,7 +36,9 @@ class ReadyProbes:
         self._timer = peers.timers.add(self._look, conditions.changed)
 
     def start(self, connections: Connections) -> None:
-        """Until this call, the node only answers probes."""
+        """Begins to probe peers for their readiness, and marks this node as starting. Until this call, the node only answers
+        probes.
+        """
         self.connections = connections
         self._readiness.stage = STARTING
         self._timer.wake()

@@ -19,7 +19,7 @@ from ringwise.core.gossip.suspicion import Suspicion
 
 
 class Peer(msgspec.Struct):
-    """One member."""
+    """What this node's gossip knows about one other member."""
 
     node: NodeId
     document_address: Address
@@ -37,12 +37,16 @@ class Peer(msgspec.Struct):
 
     @property
     def packet_address(self) -> Address:
-        """Where to send packets. With an old incarnation, a member cannot announce a new address, and has to learn that first."""
+        """Returns the address to which packets for this member go.
+
+        If the member speaks with an old incarnation, that is the address in its last packet: it cannot announce a new address
+        until it has learnt the newer incarnation.
+        """
         return self.outdated_address or self.address
 
     @property
     def departed(self) -> bool:
-        """Whether it is dead or has left."""
+        """Returns whether the member is dead or has left."""
         return self.state >= State.DEAD
 
     def as_update(self, accuser: NodeId = b"") -> Update:
@@ -71,25 +75,24 @@ def _greater(one: Address | None, other: Address | None) -> Address | None:
 
 
 class Roster:
-    """All members except this node."""
+    """All members except this node, as gossip knows them, in the order in which this node probes them."""
 
     def __init__(self, me: NodeId, rng: random.Random) -> None:
         self.me = me
         self.peers: dict[NodeId, Peer] = {}
         self._rng = rng
-        self._order: list[
-            Peer
-        ] = []  # shuffled; new members enter anywhere, so nodes probe them at different times (SWIM 4.3)
+        # The order of probes is shuffled. New members enter anywhere, so nodes probe them at different times (SWIM 4.3).
+        self._order: list[Peer] = []
         self._next = 0
         self.present: list[Peer] = []  # alive or suspect
         self.departed: list[Peer] = []
 
     def __len__(self) -> int:
-        """The size of the cluster, with this node."""
+        """Returns the number of members, including this node."""
         return len(self.peers) + 1
 
     def set_members(self, members: Mapping[NodeId, Address]) -> list[NodeId]:
-        """Takes over the members of the document. Returns the nodes that are members no more."""
+        """Adds and removes peers to match the members of the topology document. Returns the nodes that were removed."""
         removed = [node for node in self.peers if node not in members]
         for node in removed:
             del self.peers[node]
@@ -104,12 +107,15 @@ class Roster:
         return removed
 
     def sort_departed(self) -> None:
-        """Has to be called after a member departs or comes back."""
+        """Rebuilds the lists `present` and `departed`. Call it after a member has died, left or come back."""
         self.present = [peer for peer in self.peers.values() if not peer.departed]
         self.departed = [peer for peer in self.peers.values() if peer.departed]
 
     def next_target(self) -> Peer | None:
-        """The next member to probe: each one within 2n - 1 probes, because the order is shuffled only after a round."""
+        """Returns the next member to probe, or None if all are dead or have left.
+
+        Each member comes within 2n - 1 probes, because the order is shuffled only after a whole round.
+        """
         for _ in range(len(self._order)):
             if self._next >= len(self._order):
                 self._next = 0
@@ -121,6 +127,6 @@ class Roster:
         return None
 
     def pick(self, count: int, exclude: NodeId = b"") -> list[Peer]:
-        """At most `count` random members that are present."""
+        """Returns up to `count` random members that are alive or suspect, other than `exclude`."""
         picked = self._rng.sample(self.present, min(count + 1, len(self.present)))
         return [peer for peer in picked if peer.node != exclude][:count]

@@ -30,7 +30,10 @@ class Suspicion:
 
     @property
     def due_ms(self) -> float:
-        """When the last ping is due, or the time to answer it ends."""
+        """Returns the time at which the suspect is due for its last ping, or, once that is sent, the deadline for its answer.
+
+        Each confirmation by another member brings the last ping forward.
+        """
         if self.last_ping_ends_ms is not None:
             return self.last_ping_ends_ms
         if self._needed < 1:
@@ -39,14 +42,19 @@ class Suspicion:
         return self._since_ms + self._longest_ms - (self._longest_ms - self._shortest_ms) * share
 
     def confirm(self, accuser: NodeId) -> bool:
-        """Counts a confirmation. False if it has no accuser, or a known one, or is not needed: it is not passed on then."""
+        """Counts another member's accusation as a confirmation, and returns whether it counted and so should be gossiped on.
+
+        It does not count if the accuser is empty or already known, or if there are enough confirmations.
+        """
         if not accuser or accuser in self.accusers or len(self.accusers) > self._needed:
             return False
         self.accusers.add(accuser)
         return True
 
     def postpone(self, milliseconds: float) -> None:
-        """This process was paused, so it may not have read an answer of the suspect yet."""
+        """Moves the deadlines back by the length of a pause of this process, during which it could not read the suspect's
+        answers.
+        """
         self._since_ms += milliseconds
         if self.last_ping_ends_ms is not None:
             self.last_ping_ends_ms += milliseconds
