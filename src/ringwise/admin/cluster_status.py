@@ -22,7 +22,10 @@ from ringwise.wire.refusals import NOT_SERVED, REASONS, field_of
 NODE_ID_DIGITS = 12  # CLUSTER NODES pads an id with zeros to Redis's forty digits
 ASKED_AT_ONCE = 8  # members that are asked in parallel; a silent one costs its thread two seconds
 
-EMPTY, FOREIGN, OTHER_MEMBER = "a node with an empty directory", "a node of another cluster", "another member"
+# What may answer at the address of a member instead of that member.
+EMPTY = "a node with an empty directory"
+FOREIGN = "a node of another cluster"
+OTHER_MEMBER = "another member"
 
 
 @dataclass
@@ -215,7 +218,8 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
         )
     cluster.heal_after_s = reply.get("heal_after_s")
     _add_outage(cluster, reply)
-    cluster.owner_sets, cluster.worth_regrouping = reply.get("owner_sets"), bool(reply.get("worth_regrouping"))
+    cluster.owner_sets = reply.get("owner_sets")
+    cluster.worth_regrouping = bool(reply.get("worth_regrouping"))
     cluster.critical_racks = reply.get("critical_racks", [])
     slots = {member["node"]: member for member in reply["members"]}
     for member in cluster.members:
@@ -224,7 +228,8 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
             member.weight = known["weight"]
             member.slots = known["slots"]
             member.slots_planned = known["slots_planned"]
-            member.datacenter, member.machine = known.get("datacenter", ""), known.get("machine", "")
+            member.datacenter = known.get("datacenter", "")
+            member.machine = known.get("machine", "")
 
 
 def _add_outage(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
@@ -275,7 +280,8 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.refilling = member.name in known.get("filling_members", "").split(",")
     if not (info := _ask(node, member, known)):
         return member, {}
-    member.answers, member.version = True, _version(info)
+    member.answers = True
+    member.version = _version(info)
     member.name = info["node"]
     member.epoch = int(info["epoch"])
     member.members_up = int(info["members_up"])
@@ -328,7 +334,8 @@ def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[
             member.in_its_place = EMPTY if info.get("epoch") == "0" else OTHER_MEMBER if is_ours else FOREIGN
             member.silence = f"{address} leads to {member.in_its_place}"
             if member.in_its_place == EMPTY:  # Its disk may be the reason why it waits.
-                member.conditions, member.notes = _fields_with("condition_", info), _fields_with("note_", info)
+                member.conditions = _fields_with("condition_", info)
+                member.notes = _fields_with("note_", info)
     return known if known["node_id"] == member.id else {}
 
 
@@ -373,11 +380,8 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         lines.append(f"data centre {name} cannot be reached, so hints and deleted keys pile up")
     short = cluster.under_replicated_slots
     copies = cluster.replicas
-    if (
-        cluster.formed
-        and short
-        and any(member.filling or not (member.answers or member.is_out_of_reach) for member in cluster.members)
-    ):
+    is_any_copy_missing = any(each.filling or not (each.answers or each.is_out_of_reach) for each in cluster.members)
+    if cluster.formed and short and is_any_copy_missing:
         lines.append(f"{short:,} slots are under-replicated: fewer than {copies} copies of each are whole and up")
     return lines
 

@@ -111,7 +111,8 @@ def dev(
         else:
             click.echo(_welcome(layout, running, seconds, _Shell(password_file, tls_ca)))
 
-    sys.stdout, sys.stderr = queued(sys.stdout), queued(sys.stderr)
+    sys.stdout = queued(sys.stdout)
+    sys.stderr = queued(sys.stderr)
     asyncio.run(supervisor.run(welcome))
     print_line(f"Stopped. The data are in {layout.directory}")
 
@@ -228,7 +229,8 @@ def _welcome(layout: Layout, running: list[tuple[NodeLayout, int]], seconds: flo
         )
         for node, pid in running
     ]
-    first, last = running[0][0].port, running[-1][0].port
+    first = running[0][0].port
+    last = running[-1][0].port
     other = running[1][0].port if len(running) > 1 else first
     victim, pid = running[min(1, len(running) - 1)]
     tries = [

@@ -39,7 +39,9 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
 from ringwise.storage.disk import sync_descriptor
 
-NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
+# These are exit codes.
+NEEDS_ATTENTION = 3
+KEYS_DIFFER = 4
 LISTED_MAX = 10
 EMPTIED_KEYS_MIN = 100  # a primary of a Redis Cluster that had fewer keys may well be empty by chance
 SINGLE_REDIS_NOTE = (
@@ -201,7 +203,8 @@ def import_(
         with ExitStack() as stack:
             warnings = _clock_warnings("the node", lambda: milliseconds_of(node.call("TIME")))
             if is_redis:
-                password, sentinel_password = os.environ.get("REDISCLI_AUTH"), os.environ.get(SENTINEL_PASSWORD)
+                password = os.environ.get("REDISCLI_AUTH")
+                sentinel_password = os.environ.get(SENTINEL_PASSWORD)
                 redis = RedisSource(origin, password, source_tls_ca, cluster.limits, source_master, sentinel_password)
                 source = stack.enter_context(closing(redis))
                 warnings += (at_start := redis.greet())

@@ -473,7 +473,9 @@ def serve(
     options["membership"] = options["membership"] or ("wan" if options["datacenter"] else "lan")
     if delay := options.pop("heal_after"):
         options["heal_after_s"] = delay_s_of(delay)
-    options["join"], options["more_seeds"] = next(iter(options["join"]), None), options["join"][1:]
+    seeds = options["join"]
+    options["join"] = next(iter(seeds), None)
+    options["more_seeds"] = seeds[1:]
     settings = Settings(
         data_dir=data_dir.absolute(),
         name=name or "",

@@ -149,9 +149,9 @@ class Exchange(Generic[T]):
             unknown = earlier if isinstance(earlier, errors.UnknownOutcome) else None
             if not isinstance(outcome, RingwiseError):
                 self.outcomes[index] = outcome
-            elif errors.elsewhere_may_help(outcome) or (
-                command.idempotent and isinstance(outcome, errors.UnknownOutcome)
-            ):
+                continue
+            is_safe_to_repeat = command.idempotent and isinstance(outcome, errors.UnknownOutcome)
+            if errors.elsewhere_may_help(outcome) or is_safe_to_repeat:
                 self._last[index] = unknown or outcome
                 again.append(index)
             else:

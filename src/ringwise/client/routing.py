@@ -71,7 +71,8 @@ class Routing:
         """
         states = self._states
         current = self._current
-        if not spread and current not in tried and current in states and states[current].retry_at <= now:
+        is_current_ready = current in states and states[current].retry_at <= now
+        if is_current_ready and not spread and current not in tried:
             return current
         untried = [address for address in states if address not in tried]
         if not untried:

@@ -34,7 +34,9 @@ NULL = {2: b"$-1\r\n", 3: b"_\r\n"}
 
 _ALL_DIGITS_BELOW = 2**52  # greater scores may have an exponent
 BULK_HEADERS = [b"$%d\r\n" % length for length in range(4096)]  # the headers of short strings, by length
-PIECE_BYTES, PIECE_STRINGS = 256 * 1024, 500  # either takes about a millisecond
+# The limits of one piece of a long reply. Encoding so many bytes, or so many strings, takes about a millisecond.
+PIECE_BYTES = 256 * 1024
+PIECE_STRINGS = 500
 
 
 class Encoded(bytes):

@@ -36,7 +36,8 @@ _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # the number
 _LINES_MAX = 8 * 1024  # a value with more line ends is left to the other parsers
 _TWO, _THREE, _FOUR, _FIVE = b"2345"
 _HEADS: dict[bytes, tuple[bytes, int]] = {}  # It has results of `_parse_head`.
-_HEAD_BYTES_MAX, _HEADS_MAX = 64, 4096
+_HEAD_BYTES_MAX = 64
+_HEADS_MAX = 4096
 _LONG_BYTES = 64 * 1024  # an argument of this size is collected in a buffer of its own
 _MANY = 32  # arguments: so many are worth an attempt to parse them together
 _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
@@ -308,14 +309,16 @@ class PureParser:
         are_short = True
         while len(requests) != limit:
             self._needed = 1
-            if (
+            can_parse_many = (
                 are_short
                 and self._missing > _MANY
                 and self._length < 0
                 and not self._to_skip
                 and not isinstance(self._arguments, Oversized)
-            ):
-                at += (size := self._parse_short_arguments(buffer, at))
+            )
+            if can_parse_many:
+                size = self._parse_short_arguments(buffer, at)
+                at += size
                 are_short = 2 * size > len(_LENGTHS)
                 continue
             step = self._parse_argument(buffer, at) if self._missing else self._parse_start(buffer, at, requests)

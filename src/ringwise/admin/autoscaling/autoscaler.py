@@ -53,9 +53,8 @@ class Autoscaler:
     policy: Policy
     datacenter: str | None = None
     dry_run: bool = False
-    _absent_since_s: dict[str, float] = field(
-        default_factory=dict, init=False
-    )  # since when each node has run no member
+    # For each node that runs no member, the time since which that has been so.
+    _absent_since_s: dict[str, float] = field(default_factory=dict, init=False)
 
     def check(self) -> None:
         """Asks the cluster and the provider once, so that a wrong set-up shows at the start.

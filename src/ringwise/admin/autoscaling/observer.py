@@ -88,7 +88,8 @@ class Observer:
         errors = []
         for node in dict.fromkeys([self._newest, self._seed, *self._members]):
             try:
-                info, addresses = node.info("ringwise"), _addresses(node)
+                info = node.info("ringwise")
+                addresses = _addresses(node)
             except CallError as error:
                 errors.append(error)
             else:

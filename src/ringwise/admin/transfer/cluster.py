@@ -371,11 +371,10 @@ class BucketClient(Client):
         """
         if words[0] == b"RW.BUCKET":  # it takes no level
             return None
-        if (
-            self._level is None
-            or self._level.lower() in ("all", "linearizable")
-            or not any(map(is_temporary, words[1:2]))
-        ):
+        if self._level is None or self._level.lower() in ("all", "linearizable"):
+            return self._level
+        is_on_temporary_key = any(map(is_temporary, words[1:2]))
+        if not is_on_temporary_key:
             return self._level
         return "local_strong" if self._level.lower().startswith("local") else "strong"
 

@@ -22,7 +22,8 @@ from ringwise.admin.transfer.members import Members, Pair, in_order, in_pages
 # The expiry of a key in Redis is the sum of two replies, TIME and PTTL, so two reads of it may differ a little.
 EXPIRY_TOLERANCE_MS = 1000
 EXPIRIES_MAX = 65_536  # the expiries that a digest lists; when more fields have expired, the hash counts as changed
-_HASH_BYTES, _FIELDS_AT = 16, 24
+_HASH_BYTES = 16
+_FIELDS_AT = 24  # the offset in a digest at which the list of expiring fields begins
 _NO_FIELDS = bytes(_HASH_BYTES)
 _field = Struct(">QQ")
 

@@ -234,9 +234,11 @@ class RedisSource:
         cursor = b"0"
         count = FIRST_MEMBERS
         while True:
-            cursor, page = (
-                reply if kind != "list" else (b"%d" % (int(cursor) + count if len(reply) == count else 0), reply)
-            )
+            if kind == "list":  # its cursor is an index, and a short page is the last one
+                page = reply
+                cursor = b"%d" % (int(cursor) + count if len(page) == count else 0)
+            else:
+                cursor, page = reply
             if not (kind == "hash" and page and bucket in self._with_field_expiries):
                 found.add(page)
             elif not self._add_expiring(bucket, key, page, found):

@@ -132,7 +132,8 @@ def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamVa
             stream.entries.append((text_of(value[ENTRY_ID]).decode(), [*map(text, rows.unpack_fields(value[PAYLOAD]))]))
         elif value.startswith(rows.HEAD):
             last, stream.entries_added, deleted, _ = Head.of(value)
-            stream.last_id, stream.max_deleted_id = text_of(last).decode(), text_of(deleted).decode()
+            stream.last_id = text_of(last).decode()
+            stream.max_deleted_id = text_of(deleted).decode()
         elif (own := groups.get(value[rows.GROUP_HASH])) is None:  # a row of a destroyed group, left by a partition
             continue
         elif value.startswith(rows.CONSUMERS):

@@ -125,7 +125,8 @@ class Follower:
                     self._warn(f"{str(error).partition(';')[0]}; comparing all keys again")
                     deadline_s = time.monotonic() + PATIENCE_S
                 elif isinstance(error, NotReady):
-                    self._refusal, deadline_s = str(error), time.monotonic() + PATIENCE_S
+                    self._refusal = str(error)
+                    deadline_s = time.monotonic() + PATIENCE_S
                 elif time.monotonic() > deadline_s:
                     raise
                 time.sleep(PAUSE_S)
@@ -155,7 +156,8 @@ class Follower:
     def _copy_all(self, feed: ChangeFeed) -> None:
         began_s = time.monotonic()
         self._keys.close()
-        self._keys, self._total = KeyTable(), self._source.count()
+        self._total = self._source.count()
+        self._keys = KeyTable()
         self._source.router.may_have_missed_keys = False
         self._open(self._all_buckets())
         self._copy_libraries()
