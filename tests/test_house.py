@@ -110,13 +110,24 @@ def test_no_imports_form_a_circle() -> None:
 
 # Names that readers had to learn, and what they are called now.
 GONE = {
+    "answer_vouch": "answer_confirmation",
+    "draft": "working_copy",
+    "drafts": "working_copies",
+    "exclusion": "mutex",
+    "exclusions": "mutexes",
     "filled": "bootstrapped",
     "follow_gone": "set_dead",
+    "grip": "lease",
+    "has_mark": "has_linearizable_flag",
+    "holder_of": "leaseholder_of",
+    "is_reserved": "is_leased",
     "judged": "apply_conditions",
     "lesson": "topology_sync",
     "owed": "has_pending",
     "put_in": "writes.put",
     "reaping": "tombstones",
+    "reservations": "granter",
+    "roll_calls": "write_barriers",
     "spaces": "buckets",
     "stand_ins": "fallbacks",
     "standing_in": "is_fallback",
@@ -124,13 +135,39 @@ GONE = {
     "taken_apart": "indexed",
     "teach": "sync_topology",
     "told_if_current": "if_current_arguments",
+    "vouch": "confirm_lease",
+    "with_mark": "with_linearizable_flag",
+    "DeathIndex": "KeyExpiryIndex",
+    "Draft": "WorkingCopy",
+    "Drafts": "WorkingCopies",
+    "Exclusions": "Mutexes",
     "ForAWhile": "WithExpiry",
+    "Grip": "TransactionLease",
+    "Holders": "Leaseholders",
     "Looked": "LazyMapping",
+    "MARK_ACTOR": "LINEARIZABLE_ACTOR",
+    "MARK_DOT": "LINEARIZABLE_DOT",
+    "Mark": "DiskMark",
+    "MarkFile": "DiskMarkFile",
+    "Marks": "DiskMarks",
     "Nobody": "NullSink",
     "Once": "IdempotentIncrement",
     "Opened": "Indexed",
+    "Part": "Participant, CollectionChunk or RestoredChunk",
+    "PartReply": "ParticipantReply",
+    "PartRequest": "ParticipantRequest",
+    "PartVoting": "ParticipantVoting",
+    "Present": "BarrierReply",
+    "Reservations": "Granter",
+    "Reserve": "AcquireLease",
+    "Roll": "WriteBarrier",
+    "RollCall": "BarrierRequest",
+    "RollCalls": "WriteBarriers",
     "Several": "FanOut",
+    "StagePart": "StageChunk",
     "Together": "BatchReader",
+    "Vouch": "ConfirmLease",
+    "Vouched": "ConfirmReply",
     "ZOMBIE": "OBSOLETE_FRAME",
 }
 
@@ -263,7 +300,7 @@ def test_each_package_names_the_file_to_read_first():
         assert any((init.parent / name).exists() for name in named), init
 
 
-@pytest.mark.parametrize(("name", "owner"), [("queue", set()), ("lease", {"holder.py"})])
+@pytest.mark.parametrize(("name", "owner"), [("queue", set()), ("lease", {"acquirer.py"})])
 def test_a_queue_and_a_lease_have_one_owner(name, owner):
     assigning = {
         path.name

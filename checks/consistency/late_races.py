@@ -35,7 +35,7 @@ def lock(holder: str) -> str:
 
 
 # The first step, that of the late node, that of the other one, and a read. Then the three replies in each serial order, and if
-# the late node has not got its reservation in time.
+# the late node has not got its lease in time.
 RACES = {
     "a script and an increment": (
         ("SET KEY 10", decrement(), "INCRBY KEY 100", "GET KEY"),

@@ -38,7 +38,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import BucketRules, Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import first_document, form, join
-from ringwise.core.cluster.lineage import Lineage, Mark
+from ringwise.core.cluster.lineage import DiskMark, Lineage
 from ringwise.core.cluster.paxos import Paxos, PaxosStateDamaged
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.cluster.topology import Topology
@@ -79,14 +79,14 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace import named_slots
 from ringwise.core.local import step_rows
 from ringwise.core.operations import stream_groups, streams
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode_order
 from ringwise.core.transfer import restore
-from ringwise.core.transfer.restored_parts import parts_of
+from ringwise.core.transfer.restored_chunks import chunks_of
 from ringwise.runtime import last_backups
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
@@ -103,17 +103,17 @@ from ringwise.storage import identity
 from ringwise.storage.backups import backup, flushed
 from ringwise.storage.backups.catalog import State
 from ringwise.storage.backups.snapshot_files import SnapshotFile
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engine import read_each
 from ringwise.storage.engines import btree, compression, engines, sstable
 from ringwise.storage.errors import StorageError
 from ringwise.storage.log import entries
 from ringwise.storage.log.commitlog import CommitLog
-from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.memtable import cold_reads
 from ringwise.storage.pages.reader import row_of_page
 from ringwise.storage.store import Store
 from ringwise.storage.summaries import rows as summary_rows
-from ringwise.storage.summaries.deaths import PARKED, DeathIndex
+from ringwise.storage.summaries.expiry_index import PARKED, KeyExpiryIndex
 from ringwise.storage.summaries.summaries import Summaries
 from ringwise.wire.frame import MALFORMED, FrameDamaged, FrameReader, frame
 from ringwise.wire.resp import PureParser, RequestParser
@@ -298,13 +298,13 @@ def identity_file() -> Decoder:
     return Decoder([disk.read("identity")], decode, (StorageError,), True, repair, lambda _, node: len(node[0]) == 6)
 
 
-@covers("storage/mark_file.py")
-def mark_file() -> Decoder:
+@covers("storage/disk_mark_file.py")
+def disk_mark_file() -> Decoder:
     disk = TornDisk(random.Random(0))
-    MarkFile(disk).save(Lineage((Mark(b"run", 7),), 3, {MEMBERS[1].id: Mark(b"other", 9)}))
+    DiskMarkFile(disk).save(Lineage((DiskMark(b"run", 7),), 3, {MEMBERS[1].id: DiskMark(b"other", 9)}))
 
     def decode(data: bytes) -> Lineage:
-        return MarkFile(_disk_with("marks", data)).lineage
+        return DiskMarkFile(_disk_with("marks", data)).lineage
 
     def repair(data: bytes) -> bytes:
         body = data[12:]
@@ -357,9 +357,9 @@ def drain_note() -> Decoder:
     return Decoder([sample], lambda data: decode_drain(_text(data), "the note"), (StartError,))
 
 
-@covers("storage/summaries/rows.py", "storage/summaries/deaths.py")
+@covers("storage/summaries/rows.py", "storage/summaries/expiry_index.py")
 def summary_row() -> Decoder:
-    """The bytes as the head, the summary of a slot, marks, and a row of the index of deaths. A store opens, and reads them."""
+    """The bytes as the head, the summary of a slot, marks, and a row of the expiry index. A store opens, and reads them."""
     keys = [b"\xfet\0\0\0", b"\xfes\0\0\0" + bytes(8), b"\xfed\0\0\0" + bytes(13), b"\xfex\0\0\0" + bytes(8)]
     keys += [b"\xfey\0\0\0" + bytes(8), PARKED + bytes(13)]
 
@@ -367,9 +367,9 @@ def summary_row() -> Decoder:
         medium, taken = Medium(), list[list[bytes]]()
         medium.summaries = dict.fromkeys(keys, data)
         engine = ModelEngine(medium)
-        summaries = Summaries(DeathIndex(engine, _Inline()), DeathIndex(engine, _Inline(), PARKED), list, float)
+        summaries = Summaries(KeyExpiryIndex(engine, _Inline()), KeyExpiryIndex(engine, _Inline(), PARKED), list, float)
         head = summary_rows.load(engine, summaries)
-        summaries.deaths.take(1, 1, taken.append)
+        summaries.expiry_index.take(1, 1, taken.append)
         return head, taken, [bucket.leaves_of(0) for bucket in summaries.buckets.values()]
 
     samples = [summary_rows.Head(0, 5, b"\1\0\1", 7, 1 << 40), [b"a row key", b"another one"]]
@@ -538,12 +538,12 @@ def times_of_last_backups() -> Decoder:
     return Decoder([b'{"good_ms":1,"complete_ms":2}'], decode, cost=4)
 
 
-@covers("core/transfer/restored_parts.py")
+@covers("core/transfer/restored_chunks.py")
 def restored_part() -> Decoder:
     def decode(data: bytes) -> object:
         return restore._checked(bytearray(data))
 
-    return Decoder(list(parts_of(RKEY, _collection())), decode, (RecordDamaged, *MALFORMED))
+    return Decoder(list(chunks_of(RKEY, _collection())), decode, (RecordDamaged, *MALFORMED))
 
 
 @covers("core/transfer/restore.py", "core/data/merging/validation.py")
@@ -561,14 +561,15 @@ def stream_row() -> Decoder:
 
     def decode(data: bytes) -> object:
         _present(stream_rows.is_valid(data))
-        draft = Draft(b"", 1, 1, DotSource(b"n" * 6, b"i" * 4), HybridClock(500), Bucket(BucketRules()))
-        streams.stream_load(draft, 1 << 20, [*samples, data])
+        working_copy = WorkingCopy(b"", 1, 1, DotSource(b"n" * 6, b"i" * 4), HybridClock(500), Bucket(BucketRules()))
+        streams.stream_load(working_copy, 1 << 20, [*samples, data])
         delivered = [
-            stream_groups.group_read(draft, 1 << 20, b"g", b"c", at, 0, True) for at in (entry, stream_groups.NEW)
+            stream_groups.group_read(working_copy, 1 << 20, b"g", b"c", at, 0, True)
+            for at in (entry, stream_groups.NEW)
         ]
-        (copied := Collector("stream")).add(streams.copied_rows(streams.stream_of(draft)))
-        check_record(records.encoded(draft.record))
-        return delivered, copied.members, stream_rows.described(data), versions.siblings(draft.record, 1)
+        (copied := Collector("stream")).add(streams.copied_rows(streams.stream_of(working_copy)))
+        check_record(records.encoded(working_copy.record))
+        return delivered, copied.members, stream_rows.described(data), versions.siblings(working_copy.record, 1)
 
     samples = [
         stream_rows.ENTRIES + entry + b"tag..tag\0" + stream_rows.pack_fields([b"field", b"value"]),

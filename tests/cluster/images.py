@@ -12,7 +12,7 @@ from tests.cluster import served
 from tests.cluster.conftest import PATIENCE_S, until
 
 from ringwise.cli import cli
-from ringwise.storage.mark_file import FILES, _decode
+from ringwise.storage.disk_mark_file import FILES, _decode
 
 PASSWORD = "the same everywhere"
 COPY = 78
@@ -96,7 +96,7 @@ def lineages(directory):
 
 
 def until_outdated(image, *peers):
-    """Waits until the disks of these nodes have later marks than the image."""
+    """Waits until the disks of these nodes have later disk marks than the image."""
 
     def knows(peer):
         own = lineages(peer.data).values()
@@ -123,7 +123,7 @@ def until_healthy(nodes):
 
 
 def cluster_of(machine, *options, prefix="n", processes=1):
-    """Returns three machines that have made marks. The last one has so many processes."""
+    """Returns three machines that have made disk marks. The last one has so many processes."""
     first = machine(f"{prefix}1", "--name", "n1", *options)
     second = machine(f"{prefix}2", "--name", "n2", "--join", first.seed, *options)
     third = machine(f"{prefix}3", *(("--name", "n3") if processes == 1 else ()), "--join", first.seed, *options)

@@ -10,7 +10,7 @@ from ringwise.core.data.types.counter import amount_text
 from ringwise.core.data.types.or_map import HASH, score_bytes
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import copy, counters, hashes, hyperloglogs, sets, sorted_sets
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 BUCKET = Bucket(BucketRules())
 
@@ -23,7 +23,7 @@ class Stopped(HybridClock):
 @contextmanager
 def without_origins():
     """For models of the tags alone, which are all that the contributions of earlier releases have."""
-    with patch.object(Draft, "origin", lambda *_: 0):
+    with patch.object(WorkingCopy, "origin", lambda *_: 0):
         yield
 
 
@@ -32,9 +32,9 @@ class Change:
         self.operation, self.arguments = operation, arguments
 
     def apply(self, dots, record, stamp, wall_ms, bucket=BUCKET):
-        draft = Draft(record, wall_ms, wall_ms, dots, Stopped(0, stamp), bucket)
-        self.result = draft.apply(self.operation, *self.arguments)
-        return draft.record
+        working_copy = WorkingCopy(record, wall_ms, wall_ms, dots, Stopped(0, stamp), bucket)
+        self.result = working_copy.apply(self.operation, *self.arguments)
+        return working_copy.record
 
 
 def flat(pairs):
@@ -48,7 +48,7 @@ class Increment(Change):
 
 class Expire(Change):
     def __init__(self, expiry_ms):
-        super().__init__(Draft.expire, expiry_ms)
+        super().__init__(WorkingCopy.expire, expiry_ms)
 
 
 class AddElements(Change):

@@ -16,7 +16,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.conditional import EQUAL
-from ringwise.core.operations.draft import NX
+from ringwise.core.operations.working_copy import NX
 
 DAY_MS = 86_400_000
 COLLECTING = replace(FORGETFUL, collect_after_ms=10, collect_interval_ms=10)

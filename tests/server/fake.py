@@ -36,9 +36,9 @@ from ringwise.core.keyspace.key_counts import BucketKeys
 from ringwise.core.keyspace.named_slots import NamedSlots
 from ringwise.core.keyspace.scan import Done, Page
 from ringwise.core.local.interface import Backlog
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import OutOfReach, WideStep, _OneDraft
+from ringwise.core.operations.group import OutOfReach, WideStep, _OneWorkingCopy
 from ringwise.core.operations.table import Step, step_of
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.kept_replies import KeptReplies
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
@@ -185,12 +185,16 @@ def _no_majority(*_):
     raise QuorumNotReached(2, 1)
 
 
-def _run_on_one_key(step, draft):
+def _run_on_one_key(step, working_copy):
     """A fake node holds no groups."""
     try:
-        return step.run_in(_OneDraft(step.key, draft)) if isinstance(step, WideStep) else step.run(draft)
+        return (
+            step.run_in(_OneWorkingCopy(step.key, working_copy))
+            if isinstance(step, WideStep)
+            else step.run(working_copy)
+        )
     except Interrupted:
-        raise OutOfReach(draft.bucket).failure from None
+        raise OutOfReach(working_copy.bucket).failure from None
 
 
 class FakeNode:
@@ -214,8 +218,8 @@ class FakeNode:
         self.bucket = Bucket(BucketRules())
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected
         self.hints: Any = NoHints()
-        self.leases: Any = SimpleNamespace(unreserved=0)
-        self.reservations: Any = SimpleNamespace(ended_early=0)
+        self.leases: Any = SimpleNamespace(without_majority=0)
+        self.granter: Any = SimpleNamespace(ended_early=0)
         self.late_writes: Any = SimpleNamespace(keys=set())
         self.fallbacks: Any = NoFallbacks()
         self.reads = SimpleNamespace(pending=SimpleNamespace(passed=0))
@@ -233,7 +237,7 @@ class FakeNode:
         self.down: set[NodeId] = set()
         self.repair: Any = FakeRepair()
         self.liveness: Any = FakeLiveness()
-        self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
+        self.mutexes: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         self.peers = peers = Peers(self.id, self.config)
         self.received_messages = 0
         self.transactions = SimpleNamespace(
@@ -252,7 +256,7 @@ class FakeNode:
         self.scripts = Scripts(peers, self.topology, self.now, self.slices.later)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
-        self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
+        self.publishing_order = PublishingOrder(self.mutexes.enter, self.pubsub)
         self.member = MEMBERS[me]
         self.named_slots = NamedSlots(peers, self.topology, self.loader.read_pages)
         self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
@@ -302,18 +306,18 @@ class FakeNode:
 
         def second() -> None:
             wall_ms = self.now.wall_ms
-            draft = Draft(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
+            working_copy = WorkingCopy(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
                 is_brief = step.is_brief and type(before) is bytes  # so a real node gives it no fiber
-                reply = (outside_fibers if is_brief else in_slices)(_run_on_one_key, step, draft)
+                reply = (outside_fibers if is_brief else in_slices)(_run_on_one_key, step, working_copy)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return
-            if draft.record is not before:
-                self.records[key] = draft.record
+            if working_copy.record is not before:
+                self.records[key] = working_copy.record
             if self.sloppy:
                 sink.fallback_counted(index)
-            sink.updated(index, before, draft.record) if reply is None else sink.replied(index, reply)
+            sink.updated(index, before, working_copy.record) if reply is None else sink.replied(index, reply)
 
         self._answer(second)
 

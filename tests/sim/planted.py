@@ -9,8 +9,8 @@ from typing import TypeAlias
 import pytest
 from tests.running.seeds import find_seed
 
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.server.execute.key_step import KeyView
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Report, run
@@ -25,14 +25,14 @@ SEEDS_MAX = 80
 
 def replace_operation(patch: Patch, name: str, faulty: Callable[..., object]) -> None:
     """Wherever a command or a step applies this operation, the faulty one runs."""
-    apply, right = Draft.apply, OPERATIONS[name]
+    apply, right = WorkingCopy.apply, OPERATIONS[name]
 
-    def applied(draft, operation, *arguments, **named):
-        return apply(draft, faulty if operation is right else operation, *arguments, **named)
+    def applied(working_copy, operation, *arguments, **named):
+        return apply(working_copy, faulty if operation is right else operation, *arguments, **named)
 
     patch.setitem(OPERATIONS, name, faulty)
-    patch.setattr(Draft, "apply", applied)
-    patch.setattr(KeyView, "apply", lambda view, _key, *given, **named: view.draft.apply(*given, **named))
+    patch.setattr(WorkingCopy, "apply", applied)
+    patch.setattr(KeyView, "apply", lambda view, _key, *given, **named: view.working_copy.apply(*given, **named))
 
 
 def run_short(seed: int, scenario: Scenario) -> Report:

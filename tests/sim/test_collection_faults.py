@@ -84,13 +84,13 @@ def changes_of_the_other_side_lost_in_a_merge(patch: Patch) -> None:
 
 def second_writer_of_a_turn_lost(patch: Patch) -> None:
     """B5: if several clients add members in one turn, only those of the first are written."""
-    drafts = set()
+    working_copies = set()
 
-    def add(draft, *arguments):
-        if draft in drafts:
+    def add(working_copy, *arguments):
+        if working_copy in working_copies:
             return 1
-        drafts.add(draft)
-        return set_add(draft, *arguments)
+        working_copies.add(working_copy)
+        return set_add(working_copy, *arguments)
 
     replace_operation(patch, "set_add", add)
 

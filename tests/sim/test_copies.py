@@ -13,7 +13,7 @@ from ringwise.sim.mixed_workload import send_anywhere
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation
 from ringwise.sim.small_ring import small_ring
-from ringwise.storage import mark_file
+from ringwise.storage import disk_mark_file
 
 
 def seeds_of(kind):
@@ -32,13 +32,13 @@ def test_without_the_rule_a_copy_does_harm(kind, check, monkeypatch):
 
 
 def test_a_mark_that_is_told_but_not_saved_is_found_as_a_false_alarm(monkeypatch):
-    monkeypatch.setattr(mark_file.MarkFile, "save", lambda *_: None)
+    monkeypatch.setattr(disk_mark_file.DiskMarkFile, "save", lambda *_: None)
     assert find_seed(lambda seed: violates(run_copies(seed), "false alarm"), seeds_of("moved")) is not None
 
 
 @pytest.mark.parametrize("mode", ["off", "periodic", "batch"])
 def test_no_power_cut_raises_an_alarm_in_any_sync_mode(mode):
-    """The power fails at all nodes or at one, and also in the middle of a save of the marks."""
+    """The power fails at all nodes or at one, and also in the middle of a save of the disk marks."""
     rng = random.Random(1)
     with small_ring():
         simulation = Simulation(1, Scenario(witnessed=False, timer_gap_ms=50.0), rng)
@@ -60,4 +60,4 @@ def test_no_power_cut_raises_an_alarm_in_any_sync_mode(mode):
             lambda: sum(a.is_up(b.id) for a in cluster.nodes for b in cluster.nodes) == 9, 20_000
         )
     assert not cluster.violations and not [each for node in cluster.nodes for each in node.conditions.all()]
-    assert all(len(node.marks.lineage.runs) > 1 for node in cluster.nodes)
+    assert all(len(node.disk_marks.lineage.runs) > 1 for node in cluster.nodes)

@@ -30,12 +30,12 @@ def a_step_that_has_waited_runs_again_on_its_own_changes(patch):
     def run_steps(self, run=ReadSet.run_steps):
         run(self)
         if current().is_long and not self.pending:
-            self.run_on_drafts()
+            self.run_on_working_copies()
 
     patch.setattr(ReadSet, "run_steps", run_steps)
 
 
-def steps_publish_without_an_exclusion(patch):
+def steps_publish_without_a_mutex(patch):
     patch.setattr(PublishingOrder, "enter", lambda _self, _key, _level, _bucket, start: start(lambda _: None))
 
 
@@ -99,7 +99,7 @@ def a_reader_ignores_a_patch(patch):
 FAULTS = [
     (deadlines_run_during_a_long_step, "slices", "serial"),
     (a_step_that_has_waited_runs_again_on_its_own_changes, "slices", "serial"),
-    (steps_publish_without_an_exclusion, "messages", "published"),
+    (steps_publish_without_a_mutex, "messages", "published"),
     (a_repeated_batch_is_delivered, "messages", "published events"),
     (the_events_of_a_turn_leave_in_reverse, "messages", "events"),
     (each_run_of_a_step_has_events, "messages", "events"),

@@ -422,9 +422,9 @@ def copy_of_a_fallback_dropped_when_sent(patch: Patch) -> None:
 def increment_written_as_a_sum(patch: Patch) -> None:
     """V9: the coordinator writes the new sum, so one of two increments at the same time is lost."""
 
-    def put(draft, amount, *_):
-        shown = versions.value_of(draft.record, draft.wall_ms)
-        draft.write(Write(b"%d" % (number := int(shown or b"0") + int(amount))))
+    def put(working_copy, amount, *_):
+        shown = versions.value_of(working_copy.record, working_copy.wall_ms)
+        working_copy.write(Write(b"%d" % (number := int(shown or b"0") + int(amount))))
         return number
 
     replace_operation(patch, "increment", put)
@@ -445,12 +445,14 @@ def increment_sent_to_a_second_owner(patch: Patch) -> None:
 def repeated_increment_with_a_new_dot(patch: Patch) -> None:
     """V9: an increment that a client repeats counts twice."""
     increment = OPERATIONS["increment"]
-    replace_operation(patch, "increment_once", lambda draft, amount, *_: bool(increment(draft, b"%d" % amount)))
+    replace_operation(
+        patch, "increment_once", lambda working_copy, amount, *_: bool(increment(working_copy, b"%d" % amount))
+    )
 
 
-def remove_all(draft, *_):
+def remove_all(working_copy, *_):
     """A removal that covers everything in the record."""
-    draft.write_each([(sets.MARK, b"")], None)
+    working_copy.write_each([(sets.MEMBER_TOMBSTONE, b"")], None)
     return 1
 
 
@@ -480,9 +482,9 @@ def members_merged_without_their_context(patch: Patch) -> None:
 def field_increment_written_as_a_sum(patch: Patch) -> None:
     """V9: the coordinator writes the new sum, so one of two increments at the same time is lost."""
 
-    def put(draft, bytes_max, field, amount, *_):
-        shown = (versions.fields(draft.record, draft.wall_ms) or {}).get(field, b"0")
-        OPERATIONS["hash_set"](draft, bytes_max, field, total := b"%d" % (int(shown) + int(amount)))
+    def put(working_copy, bytes_max, field, amount, *_):
+        shown = (versions.fields(working_copy.record, working_copy.wall_ms) or {}).get(field, b"0")
+        OPERATIONS["hash_set"](working_copy, bytes_max, field, total := b"%d" % (int(shown) + int(amount)))
         return total
 
     replace_operation(patch, "hash_increment", put)
@@ -509,8 +511,8 @@ def fields_merged_without_their_context(patch: Patch) -> None:
 def estimate_replaces_unread_versions(patch: Patch) -> None:
     """V9: PFADD replaces all versions that its coordinator has, and not only those that it has read."""
 
-    def add(draft, added):
-        draft.write(Write(added, content_type=ESTIMATE))
+    def add(working_copy, added):
+        working_copy.write(Write(added, content_type=ESTIMATE))
         return True
 
     replace_operation(patch, "estimate_add", add)
@@ -844,7 +846,7 @@ def test_a_scan_shows_all_keys_of_one_position(monkeypatch: Patch) -> None:
 @pytest.mark.long
 def test_hashes_and_sorted_sets_lose_nothing(mix: Mix) -> None:
     """The scenarios of these faults have no violation without them."""
-    report = run(1, replace(ADDING, mix=replace(mix, operations=1_800)))  # clients wait long for their reservations
+    report = run(1, replace(ADDING, mix=replace(mix, operations=1_800)))  # clients wait long for their leases
     assert report.violations == [] and report.operations > 700
 
 

@@ -14,7 +14,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import SORTED
-from ringwise.core.transfer import restore, restored_parts
+from ringwise.core.transfer import restore, restored_chunks
 from ringwise.sim import backups
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation
@@ -30,7 +30,7 @@ PAIRS = [word for name in NAMES for word in (name, name)]
 
 @pytest.fixture
 def day(monkeypatch):
-    monkeypatch.setattr(restored_parts, "PART_BYTES", 1_000)
+    monkeypatch.setattr(restored_chunks, "CHUNK_BYTES", 1_000)
     monkeypatch.setattr(restore, "STAGED_BYTES_MAX", 5_000)
     monkeypatch.setattr(joined_copies, "MEMORY_BYTES_MAX", 1)
     with small_ring(), small_trees(500):

@@ -41,7 +41,7 @@ class Caller:
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch):
-    monkeypatch.setattr(building, "PART_BYTES", 2_000)
+    monkeypatch.setattr(building, "CHUNK_BYTES", 2_000)
     monkeypatch.setattr(building, "RUN_BYTES", 2_000)
     monkeypatch.setattr(collection_sync, "SENT_WHOLE_MAX", 1_000)
     monkeypatch.setattr(large_copies, "FROM_BYTES", 1_000)

@@ -7,7 +7,7 @@ from tests.sim.planted import replace_operation, violates
 
 from ringwise.core.cluster import ring
 from ringwise.core.consensus.leased_keys import LeasedKeys
-from ringwise.core.leases.holder import Lease
+from ringwise.core.leases.acquirer import Lease
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.late_writes import LateWrites
 from ringwise.core.operations.strings import delete
@@ -25,7 +25,7 @@ def late_writes_are_dropped(patch):
 
 
 def a_del_that_finds_nothing_writes_nothing(patch):
-    replace_operation(patch, "delete", lambda draft: draft.visible() is not None and delete(draft))
+    replace_operation(patch, "delete", lambda working_copy: working_copy.visible() is not None and delete(working_copy))
 
 
 def a_cache_that_missed_writes_keeps_its_keys(patch):
@@ -43,8 +43,8 @@ def a_step_uses_a_grant_from_before_its_arrival(patch):
 
 
 def an_update_has_the_stamp_of_the_clock(patch):
-    draft_of = LeasedKeys.draft_of
-    patch.setattr(LeasedKeys, "draft_of", lambda *given: structs.replace(draft_of(*given), stamp=0))
+    working_copy_of = LeasedKeys.working_copy_of
+    patch.setattr(LeasedKeys, "working_copy_of", lambda *given: structs.replace(working_copy_of(*given), stamp=0))
 
 
 def a_transaction_is_a_batch(patch):
@@ -133,7 +133,7 @@ def test_a_history_leaves_nothing_behind_in_its_process():
 
 
 def test_the_command_prints_the_history_of_a_failing_key(monkeypatch, capsys):
-    replace_operation(monkeypatch, "delete", lambda _draft: False)
+    replace_operation(monkeypatch, "delete", lambda _working_copy: False)
     assert command.main(["--mixed", "--seed", "1"]) == 1
     _, _, story = capsys.readouterr().out.partition("what happened")
     assert ": DEL " in story and "fault: " in story and "--seed 1 --mixed" in story

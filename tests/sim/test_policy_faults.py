@@ -16,7 +16,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.replication.merge_functions import MergeFunctions
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.sim import machine
@@ -42,7 +42,7 @@ def oldest_version_wins(patch: Patch) -> None:
 
 def no_expiry_for_updates(patch: Patch) -> None:
     """`SET … GET` ignores the time to live of the bucket."""
-    patch.setattr(Draft, "default_expiry_ms", 0)
+    patch.setattr(WorkingCopy, "default_expiry_ms", 0)
 
 
 def no_expiry_for_writes_with_a_context(patch: Patch) -> None:

@@ -38,7 +38,7 @@ def no_side_in_memory(monkeypatch):
         patch.setattr(sifting, "FEW_BYTES", 2_000)
         patch.setattr(sifting, "PURGED_FROM_BYTES", 0)
         patch.setattr(lifetime, "ROWS_AT_ONCE", 0)
-        patch.setattr(long_join, "PART_MEMBERS", 7)
+        patch.setattr(long_join, "CHUNK_MEMBERS", 7)
         patch.setattr(collection_sync, "SENT_WHOLE_MAX", 1_000)
         patch.setattr("ringwise.core.slices.PACED_AT_ONCE", 10)
         patch.setattr("ringwise.core.data.collections.deltas.RECENT_BYTES", 0)
@@ -112,8 +112,8 @@ def test_the_same_holds_if_the_end_has_made_the_key_linearizable(kind):
 @pytest.mark.parametrize("seed", range(4))
 def test_a_purge_that_a_power_cut_interrupts_begins_again(seed, monkeypatch):
     race = Race(seed, "leaderboard", "PEXPIRE k 100", MANY, FEW + 20 * seed)
-    begun, mark_of = [], long_join.mark_of
-    monkeypatch.setattr(long_join, "mark_of", lambda *stamps: begun.append(1) or mark_of(*stamps))
+    begun, tombstone_of = [], long_join.tombstone_of
+    monkeypatch.setattr(long_join, "tombstone_of", lambda *stamps: begun.append(1) or tombstone_of(*stamps))
     race.until(lambda: begun)
     for machine in race.machines:
         machine.crash(power=machine is not race.machines[1])

@@ -9,7 +9,7 @@ from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.data.ballots import NO_BALLOT
-from ringwise.core.leases.holder import Lease
+from ringwise.core.leases.acquirer import Lease
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import OUTBID, StepVote
 from ringwise.core.updates.attempt import Attempt

@@ -91,7 +91,7 @@ def test_a_start_goes_on_after_a_crash_before_or_after_each_edit(volume, monkeyp
     crashes = []
 
     def sync_or_crash(path):
-        """Every other draft of a manifest is left behind, and the start ends after each rename."""
+        """Every other working copy of a manifest is left behind, and the start ends after each rename."""
         sync_path(path)
         if path.is_dir() or len(crashes) % 2 == 0:
             crashes.append(path)

@@ -22,7 +22,7 @@ from ringwise.core.local.counts import SIZE_AT
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, leaf_of
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.store import StoreConfig
-from ringwise.storage.summaries import catch_up, deaths, scrub, summaries
+from ringwise.storage.summaries import catch_up, expiry_index, scrub, summaries
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.listings import UNREADABLE, Listing
 from ringwise.storage.summaries.rows import FrozenSummaries
@@ -41,7 +41,7 @@ def small_pages():
         patch.setattr(scrub, "PAGE_KEYS", 7)
         patch.setattr(scrub, "PAGE_SLOTS", 8_192)
         patch.setattr(catch_up, "JOB_ROWS", 7)
-        patch.setattr(deaths, "ROW_KEYS", 3)
+        patch.setattr(expiry_index, "ROW_KEYS", 3)
         patch.setattr(summaries, "SETTLE_RUN", 2)
         patch.setattr(summaries, "ASIDE_MAX", 5)
         yield
@@ -462,7 +462,7 @@ def test_a_damaged_record_that_the_cache_has_is_written_again() -> None:
     machine.check()
 
 
-def test_the_index_of_deaths_reads_the_dead_records_and_no_others() -> None:
+def test_the_expiry_index_reads_the_dead_records_and_no_others() -> None:
     machine = stored()
     for key, write in zip(KEYS, (TOMBSTONE, Write(b"v", expiry_ms=NOW_MS + 9_000), VALUE), strict=False):
         machine.write(key, write=write)

@@ -27,12 +27,12 @@ from ringwise.runtime.disk_faults import check_engine_files, start_error
 from ringwise.runtime.files import raise_file_limit
 from ringwise.runtime.sockets import address_text
 from ringwise.storage.disk import OsDisk
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.engines import LSM_DIRECTORY, Engines
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import DirectoryInUse, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, read_identity, summary_of
 from ringwise.storage.log.lost_log import find_lost_log, give_up_log
-from ringwise.storage.mark_file import MarkFile
 
 SETTLE_S = 30.0  # the command waits so long for the slots to settle; with much data, they go on after it
 UNDONE = "A key that was deleted meanwhile may come back, and a lock that is held may be given out again."
@@ -174,7 +174,7 @@ def _accept_snapshots(directory: Path, yes: bool) -> tuple[str, dict[str, object
     the result as text and as JSON fields.
 
     The members forget the disk marks that they know of the others, and so accept the others' older state. Their own disk
-    marks stay, so a member that was not put back still refuses them.
+    disk marks stay, so a member that was not put back still refuses them.
     """
     candidates = directory, *sorted(directory.glob("p[0-9]*"))  # `--processes` has a directory for each member.
     directories = [each for each in candidates if summary_of(each).is_member]
@@ -183,7 +183,7 @@ def _accept_snapshots(directory: Path, yes: bool) -> tuple[str, dict[str, object
     try:
         with ExitStack() as stack:
             disks = [stack.enter_context(closing(OsDisk(each))) for each in directories]
-            members = [(read_identity(disk), MarkFile(disk)) for disk in disks]
+            members = [(read_identity(disk), DiskMarkFile(disk)) for disk in disks]
             names = [identity.name for identity, _ in members]
             lines = [
                 "Do this for every member, while all of them are stopped. The cluster then merges what the snapshots have.",
@@ -192,10 +192,10 @@ def _accept_snapshots(directory: Path, yes: bool) -> tuple[str, dict[str, object
                 "A key that was deleted since then may come back, and a lock or the result of an INCR may be given out again.",
             ]
             _confirm(lines, f"Let {', '.join(names)} on {directory} go on from this snapshot?", yes)
-            for identity, marks in members:
+            for identity, disk_marks in members:
                 identity.forget_stop()
-                if marks.lineage.known:
-                    marks.save(marks.lineage.knowing({}))
+                if disk_marks.lineage.known:
+                    disk_marks.save(disk_marks.lineage.knowing({}))
     except DirectoryInUse as error:
         raise click.ClickException(f"a node runs on {directory}: stop all members first") from error
     except (StorageError, OSError) as error:

@@ -16,14 +16,14 @@ from collections.abc import Callable
 
 TOPOLOGY_REQUESTS = 1 << 0
 EARLIER_ACKNOWLEDGEMENTS = 1 << 1  # whose sync has ended
-ROLL_CALL = 1 << 2
+BARRIER_REQUESTS = 1 << 2
 LOST_RECORDS = 1 << 3
 LOADED_KEYS = 1 << 4  # replies about keys that this turn has loaded
 FORWARDS = 1 << 5
 READ_REPAIRS = 1 << 6
 BATCHES = 1 << 7  # of writes, and then of reads
-ROLL_ANSWERS = 1 << 8
-RESERVATIONS = 1 << 9  # behind the writes, so that the checksums of the owners include them
+BARRIER_REPLIES = 1 << 8
+LEASES = 1 << 9  # behind the writes, so that the checksums of the owners include them
 GRANTS = 1 << 10  # to requests that have waited
 UNNEEDED_COPIES = 1 << 11  # no open batch has written such a copy again
 LOG = 1 << 12

@@ -112,7 +112,7 @@ class Admission:
         members = self._node.topology.members
         recorded = {member.id: (member.host, member.peer_port) for member in members.values()}
         own = node.member.host, node.member.peer_port
-        if recorded.get(node.id, own) == own or len(members) == 1 or not node.marks.is_in_force:
+        if recorded.get(node.id, own) == own or len(members) == 1 or not node.disk_marks.is_in_force:
             return []
         if self._settings.seeds:
             self._peers.introduction.require()

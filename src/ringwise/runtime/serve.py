@@ -2,14 +2,14 @@
 
     data directory (lock, identity) ─▶ store (replays its log) ─▶ topology ─▶ node ─▶ client ports ─▶ peer port ─▶ ready
                                                                                │
-    SIGTERM ─▶ no new requests, open ones answered ─▶ links closed ─▶ last flush ─▶ log synced ─▶ mark of a clean stop
+    SIGTERM ─▶ no new requests, open ones answered ─▶ links closed ─▶ last flush ─▶ log synced ─▶ clean-stop note
 
 * admission.py makes the node a member. addresses.py says where it listens, and credentials.py what it demands.
 * `PING` and `INFO` are answered as soon as the log is replayed, without peers or a topology.
 * Ports that the node shares with others of its host (`--processes`) open last, so that clients reach only nodes that can serve.
 * A node that has handed over its data and left ends by itself, with code 0. One that was removed or replaced ends with 78.
   So does one whose directory is a copy (T9). With healing, it may set its data aside, and begin again as an empty node (T10).
-* The mark of a clean stop is written last, when the whole log is durable. Without it, the next start has a new incarnation (V2).
+* The clean-stop note is written last, when the whole log is durable. Without it, the next start has a new incarnation (V2).
 """
 
 from __future__ import annotations
@@ -85,11 +85,11 @@ from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.server.monitoring.usage import Usage
 from ringwise.storage.disk import OsDisk
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, FlushFailed, StorageError
 from ringwise.storage.identity import NAMED_SLOTS_FILE, TOPOLOGY_FILE, Identity, open_identity
 from ringwise.storage.long_log import shorten_log
-from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.set_aside import finish_setting_aside, outdated_name, set_aside
 from ringwise.storage.store import Store, StoreConfig
 
@@ -208,7 +208,7 @@ class Process:
         self._kernel_sync = KernelSync(loop, enter_turn, _fail)
 
         identity.check_log()
-        mark_file = MarkFile(disk)
+        disk_mark_file = DiskMarkFile(disk)
         if identity.incarnation:
             check_engine_files(settings.data_dir)
         config = _node_config(settings)
@@ -277,7 +277,7 @@ class Process:
             slices=Slices(lambda: 1000 * time.perf_counter()),
             on_flush=flushed.hold,
         )
-        node.copy_guard.start(mark_file, secrets.token_bytes)
+        node.copy_guard.start(disk_mark_file, secrets.token_bytes)
         flushed.resume(node.topology.epoch)
         node.named_slots.start(
             disk.read(NAMED_SLOTS_FILE) if NAMED_SLOTS_FILE in disk.names() else None,
@@ -432,11 +432,11 @@ class Process:
         self._node.fibers.cancel_all()
         clean = not self._store.failed
         log_end = self._store.close() if clean else 0
-        # Without the mark, the next start draws a new incarnation (V2).
+        # Without the clean-stop note, the next start draws a new incarnation (V2).
         if clean and is_flushed and not (self._node.loader.damaged or self._node.dots.retired):
             try:
                 self._identity.stopped(log_end, self._node.dots.next_epoch)
-            except OSError as error:  # the disk is full; only the mark is lost
+            except OSError as error:  # the disk is full; only the clean-stop note is lost
                 log.warning("unmarked", reason=error)
         former = self._node.replaced
         if former is not None:

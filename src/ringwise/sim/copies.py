@@ -21,7 +21,7 @@ from dataclasses import replace
 
 from ringwise.core.cluster.lineage import Duplicate, Outdated
 from ringwise.core.data.merging.versions import is_dead
-from ringwise.core.peers.marks import INTERVAL_MS
+from ringwise.core.peers.disk_marks import INTERVAL_MS
 from ringwise.sim.history import Operation
 from ringwise.sim.machine import DiskImage, Machine
 from ringwise.sim.mixed_workload import Pipeline
@@ -76,7 +76,7 @@ class CopySimulation(Simulation):
             self._pass(3 * INTERVAL_MS)
         else:
             self._expect(self._are_collected, "the tombstones are not collected")
-        if rng.random() < 0.5:  # The others know the marks only from their disks.
+        if rng.random() < 0.5:  # The others know the disk marks only from their disks.
             for machine in self._members:
                 if machine not in originals:
                     machine.crash(self.scenario.power)

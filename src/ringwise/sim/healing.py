@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from itertools import count, product
 
 from ringwise.core.cluster.document import GIVEN_UP
-from ringwise.core.peers.marks import INTERVAL_MS
+from ringwise.core.peers.disk_marks import INTERVAL_MS
 from ringwise.sim.history import Operation
 from ringwise.sim.machine import Machine
 from ringwise.sim.mixed_workload import Pipeline

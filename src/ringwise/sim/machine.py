@@ -43,8 +43,8 @@ from ringwise.sim.trace import Trace
 from ringwise.sim.witness import Witness
 from ringwise.sim.witnessed_node import WitnessedDots, WitnessedNode, WitnessedStore
 from ringwise.sim.worker import VirtualWorker
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.identity import Identity, open_identity
-from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.store import StoreConfig
 
 TOPOLOGY_FILE = "topology"
@@ -462,7 +462,7 @@ class Machine:
         )
         node.witness = world.witness
         self._has_moved = topology.members.get(member.id, member).host != member.host
-        node.copy_guard.start(MarkFile(disk), rng.randbytes)
+        node.copy_guard.start(DiskMarkFile(disk), rng.randbytes)
         node.set_dialing(True)
         node.liveness.watchers.append(partial(world.member_changed, self))
         node.fallbacks.watchers.append(self._fallback_counted)

@@ -283,7 +283,7 @@ class MixedSimulation(Simulation):
         scheduler.run(scheduler.now_ms + 1.5 * RACE_MS)
         cluster.timer_gap_ms = self.scenario.timer_gap_ms
         self._check_races(has_faults=False)
-        # One node is so remote that a whole SET fits into its wait for a reservation.
+        # One node is so remote that a whole SET fits into its wait for a lease.
         remote = rng.choice([machine for machine in cluster.members if machine.up])
         cluster.network.remote = remote.name
         for _ in range(SEQUENCES):

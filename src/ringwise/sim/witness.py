@@ -41,7 +41,7 @@ class Version:
     role: str = ""  # of a version that is no value, such as an expiry or a contribution (core/data/types/counter.py)
     collected: Vector = field(default_factory=dict)  # what tombstone collection had dropped before (V8)
     # No node has stored it, but a later write has covered its dot. A SET does that to a step that is only proposed (R12).
-    is_draft: bool = False
+    is_tentative: bool = False
 
     def saw(self, dot: Dot) -> bool:
         return covers(self.seen, dot) or covers(self.collected, dot) or dot in self.cloud
@@ -185,12 +185,12 @@ class Witness:
         for actor, last in (*state.vector, *state.cloud):
             issued = self._issued.get(actor, {})
             for counter in sorted(each for each in issued if each <= last):
-                issued[counter].is_draft = True
+                issued[counter].is_tentative = True
                 self._add_version(key, issued.pop(counter))
         for sibling in state.siblings:
             dot = sibling.actor, sibling.counter
             if (first := self.keys[key].by_dot.get(dot)) is not None:
-                first.is_draft = False
+                first.is_tentative = False
             if is_session(sibling.actor):
                 continue  # a client numbers these writes. If it repeats one, two nodes may write it at different times
             if first is None:

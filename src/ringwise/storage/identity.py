@@ -8,7 +8,7 @@ A start is proven complete if three things are true: a clean stop has noted the 
 the file with this note is the one that the stop wrote, by its inode and time of change. The note is removed, durably, before
 the first write of a run. So there is none after a crash, after a failed sync, or in a directory that was restored from a
 copy, whether the copy was made while the node ran or after a clean stop. A snapshot of a whole file system restores the same
-inode. Peers refuse it if they have stored a later mark of its member (T9), but a member that reaches no majority makes none.
+inode. Peers refuse it if they have stored a later disk mark of its member (T9), but a member that reaches no majority makes none.
 So the operator voids the note, with `ringwise recover --snapshot` or by removing the file `original`.
 
 After a clean stop, key epochs go on, and a new incarnation begins with 1. So they need not be stored meanwhile.

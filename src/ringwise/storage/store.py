@@ -71,7 +71,7 @@ OVERLOADED_MS = 3_000.0  # a store that refuses writes for longer has more than 
 STUCK_MS = 10_000.0  # of a flush
 GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of the replayed rows
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
-DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
+EXPIRY_ENTRY_BYTES = 150  # of memory, for an entry of the expiry index
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
 PAGES_SHARE = 0.5  # of the cache. Pages also get what records leave free, and records what pages do
 MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
@@ -187,7 +187,7 @@ class Store(Records, StoreLog):
         self._summaries.expired.count_max = int(config.cache_bytes * MARKS_SHARE) // MARK_BYTES
         self._summaries.remains.bytes_max = int(config.cache_bytes * REMAINS_SHARE)
         head = rows.load(engine, self._summaries)
-        self._summaries.deaths.now_ms = wall_of(self.stamp)
+        self._summaries.expiry_index.now_ms = wall_of(self.stamp)
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.summarized())
         self._give_up_pressure = max(GIVE_UP_PRESSURE, self.pressure + GIVE_UP_GROWTH)
         self._scrub = Scrub(
@@ -628,7 +628,7 @@ class Store(Records, StoreLog):
             or self._logged_records >= REPLAY_RECORDS_MAX * share
             or self._collection_bytes >= self._memtable_bytes_max * share
             or self._removed - self._frozen_removed >= self._removed_max * share
-            or (self._summaries.deaths.unflushed + self._summaries.parked.unflushed) * DEATH_BYTES
+            or (self._summaries.expiry_index.unflushed + self._summaries.parked.unflushed) * EXPIRY_ENTRY_BYTES
             >= self._memtable_bytes_max
             or self._scrub.needs_flush
             or self._drops.needs_flush

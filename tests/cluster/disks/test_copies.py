@@ -308,11 +308,12 @@ def expect_no_alarm(nodes):
     assert nodes[0].ask("RW.AT", "all", "GET", "key") == "value"
 
 
-# The node reads the Hellos of so many links late, as on a busy machine. It makes marks so often that they overtake late Hellos.
+# The node reads the Hellos of so many links late, as on a busy machine. It makes disk marks so often that they overtake late
+# Hellos.
 LATE_HELLOS = """
 import itertools, sys
 from ringwise.cli import main
-from ringwise.core.peers import marks
+from ringwise.core.peers import disk_marks
 from ringwise.runtime.peer_link import PeerLink
 
 def receive(link, data, receive=PeerLink.data_received, numbers=itertools.count()):
@@ -327,7 +328,7 @@ def resume(link, data, receive):
         link._transport.resume_reading()
         receive(link, data)
 
-marks.INTERVAL_MS = 100.0
+disk_marks.INTERVAL_MS = 100.0
 PeerLink.data_received = receive
 del sys.argv[1]
 main()

@@ -28,12 +28,12 @@ from tests.cluster.conftest import PATIENCE_S, RINGWISE, until
 from tests.cluster.file_systems import MEBIBYTE, FileSystem, file_system
 from tests.cluster.served import Machine
 
-from ringwise.core.cluster.lineage import Lineage, Mark
+from ringwise.core.cluster.lineage import DiskMark, Lineage
 from ringwise.runtime.kernel_sync import KernelSync
 from ringwise.storage.disk import SLOW_SYNC_S, OsDisk
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import FlushFailed
-from ringwise.storage.mark_file import MarkFile
 
 ENGINES = ("lsm", "btree")
 FILES = {"lsm": "engine/*.sst", "btree": "btree/data.mdb"}
@@ -151,8 +151,8 @@ def n3(nodes: list[Node], tmp_path: Path) -> Iterator[Node]:
     node = nodes[2]
     node.data = shutil.copytree(node.log.with_name("n3"), tmp_path / "n3")
     with closing(OsDisk(node.data)) as copy:  # The peers would refuse it for lack of the marks of earlier tests (T9).
-        marks, counter = MarkFile(copy), next(LATER_COUNTERS)
-        marks.save(Lineage((Mark(b"later", counter),), counter, marks.lineage.known))
+        marks, counter = DiskMarkFile(copy), next(LATER_COUNTERS)
+        marks.save(Lineage((DiskMark(b"later", counter),), counter, marks.lineage.known))
     yield node
     node.kill()
     print(node.log.read_text())

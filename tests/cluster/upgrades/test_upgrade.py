@@ -63,9 +63,9 @@ from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.receipt import decode_receipt
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.disk import OsDisk
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of
-from ringwise.storage.mark_file import MarkFile
 
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
 # A condition makes a key linearizable, except in the buckets whose conditions are ordered. KEYS lists such keys, too.
@@ -345,7 +345,7 @@ def test_an_incremental_backup_of_the_version_before_is_restored(release, tmp_pa
 
 def lineage_in(directory):
     with closing(OsDisk(directory, read_only=True)) as disk:
-        return MarkFile(disk).lineage
+        return DiskMarkFile(disk).lineage
 
 
 @pytest.mark.long

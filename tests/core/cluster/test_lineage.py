@@ -1,8 +1,8 @@
 """A small exhaustive model of T9, on the real `Lineage` and `compare`.
 
 There are three members. Member 0 may be copied once, and the copy may later take its place, with or without its memory, or run
-beside it. The model visits every order of a few steps. A step that tells a mark to only some peers stands for a crash, a power
-cut, a lost frame or an absence of any length.
+beside it. The model visits every order of a few steps. A step that tells a disk mark to only some peers stands for a crash,
+a power cut, a lost frame or an absence of any length.
 
 Member 2 also stands for a second data centre of two members, which act as one. Its loss leaves a majority only in the first.
 """
@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from ringwise.core.cluster import lineage as lineages
-from ringwise.core.cluster.lineage import Forked, Lineage, Mark, Outdated, compare, may_begin_run
-from ringwise.core.peers.marks import PUBLISHED_MARKS
+from ringwise.core.cluster.lineage import DiskMark, Forked, Lineage, Outdated, compare, may_begin_run
+from ringwise.core.peers.disk_marks import PUBLISHED_DISK_MARKS
 
 IDS = b"0", b"1", b"2", b"0"  # The fourth directory is the clone.
 CLONE = 3
@@ -31,7 +31,7 @@ class Rules:
     syncs_first: bool = True
     tries_all: bool = True
     needs_majority: bool = True
-    published_marks: int = PUBLISHED_MARKS
+    published_marks: int = PUBLISHED_DISK_MARKS
 
 
 class State(NamedTuple):
@@ -58,13 +58,13 @@ def has_majority(node, accepting, datacenters=DATACENTERS):
     return may_begin_run(IDS[node], answered, datacenters)
 
 
-def mark(state, node, told, is_new_run, is_durable=True):
+def disk_mark(state, node, told, is_new_run, is_durable=True):
     disks, last = list(state.disks), state.disks[node].last
     run = f"{node}{state.copy}{last.counter}".encode() if is_new_run or not last.run else last.run
-    marked = disks[node].marked(run)
-    disks[node] = marked if is_durable else disks[node]
+    with_disk_mark = disks[node].with_disk_mark(run)
+    disks[node] = with_disk_mark if is_durable else disks[node]
     for peer in told:
-        disks[peer] = disks[peer].knowing(disks[peer].known | {IDS[node]: marked.last})
+        disks[peer] = disks[peer].knowing(disks[peer].known | {IDS[node]: with_disk_mark.last})
     return state._replace(disks=tuple(disks))
 
 
@@ -82,19 +82,19 @@ def steps(state, rules):
             if stops or (rules.needs_majority and not MAJORITIES[node, tuple(accepting)]):
                 continue
             for told in subsets(accepting) if node == 0 else [accepting]:
-                yield mark(state, node, told, is_new_run=True)
+                yield disk_mark(state, node, told, is_new_run=True)
                 if node == 0 and not is_copy:
-                    yield mark(state, node, told, is_new_run=False, is_durable=rules.syncs_first)
+                    yield disk_mark(state, node, told, is_new_run=False, is_durable=rules.syncs_first)
     if state.image is None:
         yield state._replace(image=state.disks[0])
     elif not state.copy:
         published = state
         for _ in range(rules.published_marks):
-            published = mark(published, 0, (1, 2), is_new_run=False)
+            published = disk_mark(published, 0, (1, 2), is_new_run=False)
         yield published._replace(collected=True)
         put_back = state._replace(disks=(state.image, *state.disks[1:]), copy="disk")
         yield put_back
-        yield mark(put_back, 0, (), is_new_run=False)  # With its memory, it may have had an answer in hand.
+        yield disk_mark(put_back, 0, (), is_new_run=False)  # With its memory, it may have had an answer in hand.
         yield state._replace(disks=(*state.disks, state.image), copy="clone")
 
 
@@ -116,7 +116,7 @@ def broken_promise(before, state):
 
 def explore(rules, steps_max=STEPS):
     """Returns the first promise that is broken or None, and the number of states."""
-    start = mark(mark(State((Lineage(),) * 3), 0, (1, 2), True), 1, (0, 2), True)
+    start = disk_mark(disk_mark(State((Lineage(),) * 3), 0, (1, 2), True), 1, (0, 2), True)
     level, seen = [start], set()
     for _ in range(steps_max):
         following = []
@@ -158,15 +158,17 @@ def test_the_model_has_the_majorities_of_three_members_and_those_of_two_data_cen
 
 
 def test_two_copies_of_a_cluster_refuse_each_other_and_neither_is_called_outdated():
-    start = mark(mark(State((Lineage(),) * 3), 0, (1, 2), True), 1, (0, 2), True)
-    ours, theirs = (mark(mark(each, 0, (1,), True), 1, (0,), True) for each in (start, start._replace(copy="disk")))
+    start = disk_mark(disk_mark(State((Lineage(),) * 3), 0, (1, 2), True), 1, (0, 2), True)
+    ours, theirs = (
+        disk_mark(disk_mark(each, 0, (1,), True), 1, (0,), True) for each in (start, start._replace(copy="disk"))
+    )
     assert compare(b"0", ours.disks[0], b"1", theirs.disks[1]) == (Forked, b"1")
     assert compare(b"1", theirs.disks[1], b"0", ours.disks[0]) == (Forked, b"0")
 
 
 def test_a_mark_from_before_a_long_crash_loop_is_still_contained():
-    lineage = first = Lineage().marked(b"first")
+    lineage = first = Lineage().with_disk_mark(b"first")
     for run in range(lineages.RUNS_MAX + 5):
-        lineage = lineage.marked(b"%d" % run)
+        lineage = lineage.with_disk_mark(b"%d" % run)
     assert len(lineage.runs) == lineages.RUNS_MAX and lineage.contains(first.last)
-    assert not lineage.contains(Mark(b"other", lineage.last.counter)) and not first.contains(lineage.last)
+    assert not lineage.contains(DiskMark(b"other", lineage.last.counter)) and not first.contains(lineage.last)

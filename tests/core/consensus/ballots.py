@@ -16,7 +16,7 @@ from ringwise.core.consistency import STRONG
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
-from ringwise.core.leases.holder import Lease
+from ringwise.core.leases.acquirer import Lease
 from ringwise.core.peers.chunks import encode_rows
 
 GROUP, ROW = LIVE.row_key(b"k"), LIVE.row_key(b"{k}a")

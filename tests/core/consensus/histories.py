@@ -17,7 +17,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.operations.conditional import EQUAL
-from ringwise.core.operations.draft import NX
+from ringwise.core.operations.working_copy import NX
 from ringwise.core.sink import Sink
 from ringwise.sim.checks.linearizability import Call
 

@@ -9,7 +9,7 @@ from ringwise.core.consensus.key_queue import KeyQueue
 from ringwise.core.consensus.leased_key import LeasedKey
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import QUORUM
-from ringwise.core.leases.holder import Lease
+from ringwise.core.leases.acquirer import Lease
 
 
 class HeardKey(Struct, LeasedKey, eq=False):
@@ -49,20 +49,20 @@ class Leaseholder(Wiretap):
 
         with patch("ringwise.core.node.LeasedKeys", build):
             super().__init__(count, datacenters, **settings)
-        self.holder = self.node(name)
-        self.shared, self.keys = built[self.holder.id]
-        self.bucket = self.holder.bucket
+        self.leaseholder = self.node(name)
+        self.shared, self.keys = built[self.leaseholder.id]
+        self.bucket = self.leaseholder.bucket
         self.slot = self.bucket.slot_of(b"k")
         self.play("tick 10")
 
     def use_bucket(self, rules):
         """Gives bucket 1 these rules, and goes on with that bucket."""
         self.play(f"a> RW.BUCKET SET 1 {rules}", "tick 30")
-        self.bucket = self.holder.select("1").bucket
+        self.bucket = self.leaseholder.select("1").bucket
         self.slot = self.bucket.slot_of(b"k")
 
     def record(self, key=b"k", name=None):
-        node = self.node(name) if name else self.holder
+        node = self.node(name) if name else self.leaseholder
         return node.store.records.get(self.bucket.row_key(key), b"")
 
     def key(self, key=b"k", level=QUORUM, **fields):
@@ -70,7 +70,7 @@ class Leaseholder(Wiretap):
 
     def lease(self, level=QUORUM):
         """Returns a lease of the group k. Its owners are chosen, but not asked."""
-        lease = Lease(self.keys.leases, None, self.holder.id, self.slot, self.bucket.row_key(b"k"))
+        lease = Lease(self.keys.leases, None, self.leaseholder.id, self.slot, self.bucket.row_key(b"k"))
         self.keys.leases.acquire(lease, level, only_chooses=True)
         return lease
 
@@ -78,5 +78,5 @@ class Leaseholder(Wiretap):
         lease = self.lease(level)
         return KeyQueue(b"k", self.slot, lease.row_key, self.bucket, lease, [], True, True, False)
 
-    def draft(self, record=b"", level=QUORUM, **fields):
-        return self.keys.draft_of(self.key(level=level, **fields), record, False, self.lease(level))
+    def working_copy(self, record=b"", level=QUORUM, **fields):
+        return self.keys.working_copy_of(self.key(level=level, **fields), record, False, self.lease(level))

@@ -9,7 +9,7 @@ from tests.core.transcript import Scene
 
 from ringwise.core.consistency import EVERYWHERE
 from ringwise.core.peers.chunks import encode_chunk
-from ringwise.core.peers.messages import BulkGroup, Reserve
+from ringwise.core.peers.messages import AcquireLease, BulkGroup
 
 TIMEOUT_MS = 100
 NAME = LIVE.row_key(b"k")
@@ -51,7 +51,9 @@ class Owner(Scene):
     def lease(self):
         """Node a grants the key to a node that never releases it."""
         self.command("hold", "a>c")
-        self.a.receive(self.back[self.ids["c"], self.a.id], Reserve(1_000_000, self.a.topology.epoch, {NAME: SLOT}, {}))
+        self.a.receive(
+            self.back[self.ids["c"], self.a.id], AcquireLease(1_000_000, self.a.topology.epoch, {NAME: SLOT}, {})
+        )
 
     def remembers_after(self, ms):
         self.command("tick", ms)

@@ -9,7 +9,7 @@ from ringwise.core.consensus.key_queue import PROMISE
 from ringwise.core.consistency import EVERYWHERE, LOCAL_STRONG
 from ringwise.core.data.ballots import NO_BALLOT, ballot_of
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome, WritesStopped
-from ringwise.core.leases.holder import Prepare
+from ringwise.core.leases.acquirer import Prepare
 from ringwise.core.peers.messages import STALE, AcceptStep, PrepareStep, Settled, StepVote, WriteReply
 
 
@@ -185,7 +185,7 @@ def test_the_proposer_notes_a_set_that_a_voter_names():
     agreement = scene.promised()
     scene.alter("b", StepVote, passed=((ROW, RECORD),))
     scene.call(agreement.accept, CHANGES)
-    assert scene.keys.reservations.overlapping_set(ROW) == RECORD
+    assert scene.keys.granter.overlapping_set(ROW) == RECORD
 
 
 def test_no_voter_stores_the_changes_at_once_while_one_of_them_has_half_a_vote():

@@ -1,4 +1,4 @@
-"""R11: a plain SET passes the step of a holder whose clock is many request timeouts ahead, and that holder stops."""
+"""R11: a plain SET passes the step of a leaseholder whose clock is many request timeouts ahead, and that leaseholder stops."""
 
 from dataclasses import replace
 from itertools import count, product
@@ -77,7 +77,7 @@ LAYOUTS = {
     "local": ([*"xxxy"], "local_quorum", "a", "b"),
     "local five": ([*"xxxxxy"], "local_quorum", "ab", "d"),
 }
-# V5: the voter takes this HSET only after c's reservation has ended. It is then concurrent with the SET, so the stamps decide.
+# V5: the voter takes this HSET only after c's lease has ended. It is then concurrent with the SET, so the stamps decide.
 BY_THE_CLOCKS = list(product(["large fenced"], ["three", "local"], FAULTS))
 
 

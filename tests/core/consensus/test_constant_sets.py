@@ -80,7 +80,7 @@ def test_the_sets_do_not_wait_while_a_backup_pauses_the_transaction():
     assert any(locks[:60]) and locks[60:80] == [0] * 20
 
 
-def test_the_lock_of_the_holder_passes_one_that_waits_for_its_step():
+def test_the_lock_of_the_leaseholder_passes_one_that_waits_for_its_step():
     times_ms, others = [], []
 
     def compete(scene):

@@ -15,7 +15,7 @@ from ringwise.core.fibers import wait
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.peers.messages import AcceptSteps, Reserve, Settled
+from ringwise.core.peers.messages import AcceptSteps, AcquireLease, Settled
 
 
 class Append(Step, kw_only=True):
@@ -24,11 +24,11 @@ class Append(Step, kw_only=True):
     waits: list = []  # noqa: RUF012
     decides = True
 
-    def run(self, draft):
-        value = (versions.value_of(draft.record, draft.wall_ms) or b"") + b"x"
+    def run(self, working_copy):
+        value = (versions.value_of(working_copy.record, working_copy.wall_ms) or b"") + b"x"
         while self.waits:
             wait(self.waits.pop())
-        draft.write(versions.Write(value))
+        working_copy.write(versions.Write(value))
         return value
 
 
@@ -87,7 +87,7 @@ def test_a_step_that_changes_nothing_settles_its_ballot_with_the_granter_alone()
     scene = Ballots()
     assert scene.play("a> GETDEL k") == ["a< nil"]
     assert scene.sent("a>b", Settled) and not scene.sent("a>c", Settled)
-    assert not any(each.withdrawn for each in scene.sent("a>b", Reserve))
+    assert not any(each.withdrawn for each in scene.sent("a>b", AcquireLease))
 
 
 @pytest.mark.parametrize("lines", [("a> SET k b",), ("cut a", "b> APPEND k b", "tick 30", "heal")], ids=["SET", "step"])
@@ -174,7 +174,7 @@ def test_a_ballot_under_which_a_change_was_proposed_is_not_withdrawn():
     scene = Ballots(request_timeout_ms=100)
     scene.play("drop a>bc AcceptStep", "a> APPEND k x", "tick 120")
     (ballot,) = scene.sent("a>b", AcceptSteps)[0].ballots
-    releases = [each for each in scene.sent("a>b", Reserve) if each.released]
+    releases = [each for each in scene.sent("a>b", AcquireLease) if each.released]
     assert releases and not any(ballot in each.withdrawn.values() for each in releases)
 
 
@@ -192,7 +192,7 @@ def test_the_release_has_the_checksum_of_the_leased_key_unless_the_granter_has_s
     scene = Ballots()
     assert scene.play(fault, f"a> APPEND {key} x", "tick 50") == ["a< 1"]
     checksum = scene.node("a").store.records[LIVE.row_key(key.encode())][CHECKSUM]
-    assert scene.sent("a>b", Reserve)[-1].released == {GROUP: checksum if is_told else b""}
+    assert scene.sent("a>b", AcquireLease)[-1].released == {GROUP: checksum if is_told else b""}
 
 
 def test_each_frame_of_a_turn_has_its_limit_of_steps():

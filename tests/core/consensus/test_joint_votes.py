@@ -13,7 +13,7 @@ from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import BulkGroup, PrepareStep, UnlockGroups
 from ringwise.core.transactions import voting
-from ringwise.core.transactions.voter import Grip
+from ringwise.core.transactions.voter import TransactionLease
 
 
 def multi(value, keys=2):
@@ -60,18 +60,21 @@ def test_old_changes_do_not_stay_in_a_new_row():
     scene = Scene(3, FAST)
     scene.command("a>", "APPEND k x")
     node, acceptor = scene.node("a"), scene.node("a").step_acceptor
-    grip, group = Grip(scene.ids["b"], acceptor.new_ballot(), 1, EVERYWHERE, False, 0.0), four_groups(node.bucket)[0]
-    node.voter.accept(grip, [group])
+    lease, group = (
+        TransactionLease(scene.ids["b"], acceptor.new_ballot(), 1, EVERYWHERE, False, 0.0),
+        four_groups(node.bucket)[0],
+    )
+    node.voter.accept(lease, [group])
     scene.command("tick", 20)
     assert acceptor.votes_on(group.name).changes
-    node.voter.let_go(grip, UnlockGroups(grip.ballot, [group.name], True, False))
+    node.voter.let_go(lease, UnlockGroups(lease.ballot, [group.name], True, False))
     assert group.name not in acceptor.logged_ms
 
 
 def history(seed, keeps_joint):
     """Yields all that an owner tells about four groups, while transactions and other steps use them."""
     scene, rng = Scene(3, FAST), Random(seed)
-    node, holder, grips = scene.node("a"), scene.ids["b"], []
+    node, leaseholder, leases = scene.node("a"), scene.ids["b"], []
     acceptor, voter, epoch = node.step_acceptor, node.voter, node.topology.epoch
     scene.command("a>", "APPEND k x")
     groups = four_groups(node.bucket)
@@ -79,13 +82,13 @@ def history(seed, keeps_joint):
     for _ in range(80):
         some, ballot, choice = rng.sample(groups, 2), unused.pop(rng.randrange(4)), rng.random()
         if choice < 0.4 and not voter.unfit(some, ballot):
-            grips.append((Grip(holder, ballot, epoch, EVERYWHERE, rng.random() < 0.5, 0.0), some))
-            voter.take(*grips[-1])
-        elif choice < 0.7 and grips and not voter.unfit(grips[0][1], grips[0][0].ballot):
-            voter.accept(*grips[0])
-        elif choice < 0.9 and grips:
-            grip, _ = grips.pop(0)
-            voter.let_go(grip, UnlockGroups(grip.ballot, [*grip.names], True, False))
+            leases.append((TransactionLease(leaseholder, ballot, epoch, EVERYWHERE, rng.random() < 0.5, 0.0), some))
+            voter.take(*leases[-1])
+        elif choice < 0.7 and leases and not voter.unfit(leases[0][1], leases[0][0].ballot):
+            voter.accept(*leases[0])
+        elif choice < 0.9 and leases:
+            lease, _ = leases.pop(0)
+            voter.let_go(lease, UnlockGroups(lease.ballot, [*lease.names], True, False))
         elif choice >= 0.9:
             terms = {
                 "name": some[0].name,
@@ -95,7 +98,7 @@ def history(seed, keeps_joint):
             }
             yield (
                 vote := acceptor.vote(
-                    holder,
+                    leaseholder,
                     PrepareStep(
                         1, epoch, **terms, settled=b"", row_keys=[], checksums=[], only_reads=False, keeps=False
                     ),

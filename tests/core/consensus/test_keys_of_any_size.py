@@ -5,7 +5,7 @@ from tests.server.in_pages import COUNT, never_whole  # noqa: F401
 from tests.server.racing import Racing, says
 
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark
+from ringwise.core.data.merging.linearizable import has_linearizable_flag
 
 
 class Scene(Racing):
@@ -26,7 +26,7 @@ class Scene(Racing):
             lambda: len({self.at(node)[:8] for node in nodes}) == 1 and not any(node.late_writes.keys for node in nodes)
         )
         record = self.at(nodes[0])
-        assert has_mark(record)
+        assert has_linearizable_flag(record)
         return versions.fields(record, self.wall_ms)
 
     def change_without(self, owner, count):

@@ -52,7 +52,7 @@ def test_a_late_write_is_merged_once_and_then_only_compared(is_created):
     scene, node = with_late_writes("k", is_created=is_created)
     assert is_handed_over(scene)
     node.late_writes.keep(LIVE.row_key(b"k"), late_state())
-    scene.command("trace", "Reserve", "PrepareStep", "AcceptStep")
+    scene.command("trace", "AcquireLease", "PrepareStep", "AcceptStep")
     assert scene.command("tick", 10) == [] and not node.late_writes.keys
 
 

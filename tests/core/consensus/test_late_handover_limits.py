@@ -41,7 +41,7 @@ def test_a_late_change_of_a_large_set_does_not_bring_back_an_evicted_key(scene):
     delta = scene.node("c").store.records[LIVE.row_key(b"k")].revisions.last.delta
     node = scene.node("a")
     node.late_writes.keep(node.buckets.get(1).row_key(b"k"), delta)
-    scene.command("trace", "Reserve", "PrepareStep", "AcceptStep")
+    scene.command("trace", "AcquireLease", "PrepareStep", "AcceptStep")
     assert scene.command("tick", 20) == [] and not node.late_writes.keys
 
 

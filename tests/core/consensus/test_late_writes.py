@@ -10,7 +10,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import record as records
 from ringwise.core.data.merging import versions
-from ringwise.core.operations.draft import NX
+from ringwise.core.operations.working_copy import NX
 
 SIZE = 1 << 25
 

@@ -7,13 +7,13 @@ from tests.core.nodes import change_slots
 
 from ringwise.core.consensus.leased_key import SECOND_READ
 from ringwise.core.consensus.recovery import FORGET_SHARE
-from ringwise.core.consensus.roll_call import ROOM
+from ringwise.core.consensus.write_barrier import ROOM
 from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, STRONG, SYNCED, Level
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.leases.holder import Prepare
+from ringwise.core.leases.acquirer import Prepare
 from ringwise.core.peers.messages import Read
 
 
@@ -35,7 +35,7 @@ def ahead(scene):
 
 
 def is_promised(scene, lease, age_ms=0, record=b""):
-    prepare = Prepare(b"k", lease.row_key, b"", False, ballot=ballot_at(scene.holder), checksum=record[CHECKSUM])
+    prepare = Prepare(b"k", lease.row_key, b"", False, ballot=ballot_at(scene.leaseholder), checksum=record[CHECKSUM])
     prepare.asked_ms = scene.now_ms - age_ms
     return scene.keys.is_promised(lease, prepare, record)
 
@@ -57,7 +57,7 @@ def test_a_grant_is_no_promise_if_the_own_vote_needs_a_sync_or_cannot_be_logged(
 def test_a_promise_for_ordinary_steps_does_not_cover_a_linearizable_key(scene):
     record = written(scene, 1)
     assert is_promised(scene, scene.lease(), record=record)
-    assert not is_promised(scene, scene.lease(), record=versions.with_mark(record))
+    assert not is_promised(scene, scene.lease(), record=versions.with_linearizable_flag(record))
 
 
 def test_a_promise_ends_when_a_step_since_then_could_be_forgotten(scene):
@@ -70,7 +70,7 @@ def test_a_promise_outlasts_a_new_topology_unless_its_slot_has_changed(scene):
     lease = scene.lease()
     scene.use_bucket("ENGINE memory")
     assert is_promised(scene, lease)
-    change_slots(scene.holder.topology, lease.slot)
+    change_slots(scene.leaseholder.topology, lease.slot)
     assert not is_promised(scene, lease)
 
 
@@ -91,7 +91,7 @@ def test_a_read_only_check_is_not_enough_beside_a_prepare_or_an_open_step(scene)
 def test_a_read_only_check_is_not_enough_while_the_slot_moves():
     scene = Leaseholder(count=4)
     scene.play("a> SET k v", "disk d slow", "move abd")
-    topology = scene.holder.topology
+    topology = scene.leaseholder.topology
     scene.until(lambda: topology.sets[topology.owner_set[scene.slot]].moves)
     assert not scene.keys.may_check(scene.queue())
 
@@ -109,24 +109,24 @@ def test_only_steps_that_went_without_a_lease_have_to_begin_again_when_the_major
 
 
 def stamp_of(scene, lease, record=b""):
-    return scene.keys.draft_of(scene.key(), record, False, lease).stamp
+    return scene.keys.working_copy_of(scene.key(), record, False, lease).stamp
 
 
 def test_the_stamps_of_a_paused_leaseholder_stay_below_those_of_the_next_one(scene):
     lease, lag = scene.lease(), stamp_at(scene.config.update_lag_ms)
-    assert stamp_of(scene, lease) == scene.holder.clock.last - lag
-    scene.holder.clock.after(lease.renewed_stamp + 10 * lag)
+    assert stamp_of(scene, lease) == scene.leaseholder.clock.last - lag
+    scene.leaseholder.clock.after(lease.renewed_stamp + 10 * lag)
     assert stamp_of(scene, lease) == lease.renewed_stamp - lag // 2
 
 
 def test_steps_get_the_stamp_of_their_write_barrier(scene):
     lease = scene.lease()
-    lease.note_barrier(scene.holder.clock.last - stamp_at(1))
+    lease.note_barrier(scene.leaseholder.clock.last - stamp_at(1))
     assert stamp_of(scene, lease) == lease.barrier_stamp
 
 
 def test_steps_are_later_than_a_doubted_write_that_has_read_the_same_record(scene):
-    lease, clock = scene.lease(), scene.holder.clock
+    lease, clock = scene.lease(), scene.leaseholder.clock
     lease.is_doubted = True
     assert stamp_of(scene, lease, written(scene, 1)) == clock.last - stamp_at(scene.config.update_lag_ms) // 2
     recent = clock.last - stamp_at(1)
@@ -134,25 +134,25 @@ def test_steps_are_later_than_a_doubted_write_that_has_read_the_same_record(scen
 
 
 def test_steps_that_race_with_no_plain_set_or_have_no_exact_lease_use_the_clock(scene):
-    assert scene.draft().stamp
-    assert not scene.draft(level=SYNCED).stamp
-    assert not scene.draft(level=Level.parse(b"r=2,w=1")).stamp
+    assert scene.working_copy().stamp
+    assert not scene.working_copy(level=SYNCED).stamp
+    assert not scene.working_copy(level=Level.parse(b"r=2,w=1")).stamp
     scene.use_bucket("GROUPED yes")
-    assert scene.bucket.grouped and not scene.draft().stamp
+    assert scene.bucket.grouped and not scene.working_copy().stamp
 
 
 def test_the_clock_follows_what_other_owners_have_added(scene):
-    scene.keys.draft_of(scene.key(), written(scene, ahead(scene)), True, scene.lease())
-    assert scene.holder.clock.issue() > ahead(scene)
+    scene.keys.working_copy_of(scene.key(), written(scene, ahead(scene)), True, scene.lease())
+    assert scene.leaseholder.clock.issue() > ahead(scene)
 
 
 def test_a_step_does_not_issue_the_dot_of_a_change_that_is_still_proposed(scene):
     record = written(scene, 1)
     proposed = scene.shared.dots.write(record, Write(b"proposed"), 2)
     scene.shared.proposals[scene.key().row_key] = record, proposed
-    draft = scene.draft(record)
-    draft.write(Write(b"other"))
-    assert versions.newest(draft.record).dot != versions.newest(proposed).dot
+    working_copy = scene.working_copy(record)
+    working_copy.write(Write(b"other"))
+    assert versions.newest(working_copy.record).dot != versions.newest(proposed).dot
 
 
 def test_a_set_does_not_issue_the_dot_of_the_tombstone_above_a_remnant(scene):
@@ -165,14 +165,14 @@ def test_a_set_does_not_issue_the_dot_of_the_tombstone_above_a_remnant(scene):
 # -- linearizable steps
 
 
-def linearizable_draft(scene):
-    """Prepares a draft of k, some seconds after its last write. Returns it, and how many expiries it has reported."""
+def linearizable_working_copy(scene):
+    """Prepares a working copy of k, some seconds after its last write. Returns it, and how many expiries it has reported."""
     scene.wall_ms += 5000
     scene.now_ms += 5000
-    scene.begin(scene.holder)
-    draft = scene.draft(scene.record(), SYNCED)
-    scene.keys.make_linearizable(draft, scene.key().row_key)
-    return draft, len(scene.shared.vanished)
+    scene.begin(scene.leaseholder)
+    working_copy = scene.working_copy(scene.record(), SYNCED)
+    scene.keys.make_linearizable(working_copy, scene.key().row_key)
+    return working_copy, len(scene.shared.vanished)
 
 
 @pytest.mark.parametrize(
@@ -187,9 +187,9 @@ def linearizable_draft(scene):
 def test_a_linearizable_step_ends_what_has_expired_in_a_linearizable_key(scene, line, has_events, is_changed, reported):
     scene.play(f"a> {line}")
     scene.shared.has_key_events = has_events
-    draft, count = linearizable_draft(scene)
-    assert draft.is_linearizable
-    assert (draft.record != scene.record(), count) == (is_changed, reported)
+    working_copy, count = linearizable_working_copy(scene)
+    assert working_copy.is_linearizable
+    assert (working_copy.record != scene.record(), count) == (is_changed, reported)
 
 
 # -- evicted keys
@@ -199,20 +199,20 @@ def test_a_linearizable_step_ends_what_has_expired_in_a_linearizable_key(scene, 
 def test_a_key_begins_anew_above_the_tombstone_of_what_was_evicted(scene, is_transaction):
     scene.use_bucket("ENGINE memory")
     scene.play("a> SELECT 1; SET k v")
-    evicted = scene.holder.store.records[scene.key().row_key] = written(scene, ahead(scene))
-    scene.holder.eviction.evict(scene.slot, scene.key().row_key, evicted)
-    draft = scene.draft(all_answered=None if is_transaction else False)
+    evicted = scene.leaseholder.store.records[scene.key().row_key] = written(scene, ahead(scene))
+    scene.leaseholder.eviction.evict(scene.slot, scene.key().row_key, evicted)
+    working_copy = scene.working_copy(all_answered=None if is_transaction else False)
     if is_transaction:
-        scene.keys.hide_evicted(draft, scene.slot)
-    tombstone = scene.keys.with_tombstone(draft)
+        scene.keys.hide_evicted(working_copy, scene.slot)
+    tombstone = scene.keys.with_tombstone(working_copy)
     assert versions.value_of(versions.merge(evicted, tombstone), scene.wall_ms) is None
-    draft.write(Write(b"new"))
-    assert versions.max_stamp(draft.record) > versions.max_stamp(tombstone)
-    assert scene.keys.with_tombstone(draft) == draft.record
+    working_copy.write(Write(b"new"))
+    assert versions.max_stamp(working_copy.record) > versions.max_stamp(tombstone)
+    assert scene.keys.with_tombstone(working_copy) == working_copy.record
 
 
 def test_a_key_with_a_record_needs_no_tombstone_although_an_owner_was_silent(scene):
-    assert scene.draft(written(scene, 1), all_answered=False).evicted_stamp is None
+    assert scene.working_copy(written(scene, 1), all_answered=False).evicted_stamp is None
 
 
 def test_the_second_read_leaves_out_an_owner_that_is_down(scene):
@@ -229,7 +229,7 @@ def test_the_second_read_and_the_question_for_hints_stay_in_the_data_centre():
     scene.keys.ask_owners(key := scene.key(level=LOCAL_QUORUM), again=True)
     scene.run()
     assert key.heard == [("found", SECOND_READ)] and key.all_answered is False
-    distant = scene.holder.topology.distant
+    distant = scene.leaseholder.topology.distant
     assert distant and not any(scene.sent(f"a>{scene.names[each]}", Read) for each in distant)
 
 
@@ -255,7 +255,7 @@ def test_a_copy_is_a_remnant_if_a_write_was_both_missed_and_evicted(name, is_mis
     if is_evicted:
         a.eviction.evict(key.slot, key.row_key, scene.record(name="a"))
     scene.play("heal a>c", "heal c>a", "drop a>c Write")
-    scene.holder.eviction.compared.update(scene.ids.values())
+    scene.leaseholder.eviction.compared.update(scene.ids.values())
     scene.keys.ask_owners(key)
     scene.run()
     assert key.is_remnant == (is_missed and is_evicted)

@@ -15,7 +15,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.node import Node
-from ringwise.core.operations.draft import NX
+from ringwise.core.operations.working_copy import NX
 
 
 def first_owner(cluster: Cluster, key: bytes) -> Node:
@@ -193,11 +193,11 @@ def test_a_lock_does_not_expire_when_a_slow_clock_is_set_right(number: int) -> N
         node.begin(cluster.wall_ms - (wrong_ms if node is slow else 0), cluster.now_ms)
 
     cluster.begin = begin  # type: ignore[method-assign]
-    for index, (pause_ms, holder) in enumerate(((10, b"0"), (400, b"0"), (400, b"0"), (400, b"3"))):
+    for index, (pause_ms, leaseholder) in enumerate(((10, b"0"), (400, b"0"), (400, b"0"), (400, b"3"))):
         cluster.pass_time(pause_ms)
         slow.update(b"lock", "set_if", (NX, b"", b"%d" % index, slow.wall_ms + 1_000, 0, 0), LINEARIZABLE, heard, index)
         cluster.run()
-        assert state(heard, index) == holder
+        assert state(heard, index) == leaseholder
         wrong_ms = 0
     cluster.pass_time(61_000)
     assert [node.now.uncertainty_ms for node in cluster.nodes] == [0, 0, 0]

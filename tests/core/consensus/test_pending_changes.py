@@ -10,7 +10,7 @@ from ringwise.core.data.collections.collection_sync import changes_since, stub
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.operations.group import Drafts
+from ringwise.core.operations.group import WorkingCopies
 from ringwise.core.peers.chunks import encode_rows
 
 ROW = BUCKET.row_key(b"k")
@@ -29,7 +29,7 @@ def large_set():
     return AddMembers([b"member %d" % number for number in range(600)], 10**9).apply(dots(b"s"), b"", 10, 1)
 
 
-class OneKey(Drafts):
+class OneKey(WorkingCopies):
     """With the record None, the key is out of reach."""
 
     def __init__(self, record):
@@ -42,10 +42,10 @@ class OneKey(Drafts):
 
 def merged(record, change, evicted_upto=0, has_result=False):
     """Returns the record after the change, on a node that has staged no copy, and what is left to do."""
-    drafts = OneKey(record)
+    working_copies = OneKey(record)
     staged = SimpleNamespace(resolve=lambda *_: None, has_result=lambda *_: has_result)
-    unmerged = merge_pending(drafts, encode_rows([(0, ROW, b"", change)]), staged, evicted_upto)
-    return drafts.record, unmerged
+    unmerged = merge_pending(working_copies, encode_rows([(0, ROW, b"", change)]), staged, evicted_upto)
+    return working_copies.record, unmerged
 
 
 @pytest.mark.parametrize(("evicted_upto", "is_kept"), [(9, True), (10, False)])
@@ -55,7 +55,7 @@ def test_an_absent_key_gets_no_change_that_may_have_been_evicted(evicted_upto, i
 
 
 def test_a_linearizable_change_is_never_taken_for_evicted():
-    change = versions.with_mark(value(b"x", 10))
+    change = versions.with_linearizable_flag(value(b"x", 10))
     assert merged(b"", change, evicted_upto=99) == (change, ALL_MERGED)
 
 
@@ -73,7 +73,7 @@ def test_a_copy_for_a_key_out_of_reach_is_lacking_unless_it_is_stored(has_result
 
 
 def test_an_ordinary_change_of_a_key_that_has_become_linearizable_is_a_late_write():
-    record, change = versions.with_mark(value(b"x", 10)), value(b"y", 20)
+    record, change = versions.with_linearizable_flag(value(b"x", 10)), value(b"y", 20)
     assert merged(record, change) == (record, Unmerged({ROW: change}, {}, set()))
 
 

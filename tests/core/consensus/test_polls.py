@@ -11,11 +11,11 @@ from ringwise.core.leases.poll import BYTES_A_TIMEOUT, Poll
 from ringwise.core.peers.messages import (
     BEHIND,
     AcceptStep,
+    ConfirmReply,
     PrepareStep,
     StepQuestions,
     StepVote,
     StepVotes,
-    Vouched,
 )
 
 
@@ -60,7 +60,7 @@ def test_the_third_owner_is_asked_at_once_if_the_question_cannot_be_repeated():
 def test_an_answer_of_another_kind_is_no_vote():
     scene, ended = Ballots(), []
     round_ = waiting_round(scene, ended)
-    scene.node("a").receive(scene.links[scene.ids["a"], scene.ids["b"]], Vouched(round_.id, True))
+    scene.node("a").receive(scene.links[scene.ids["a"], scene.ids["b"]], ConfirmReply(round_.id, True))
     assert not ended and not round_.stored_at
 
 

@@ -111,7 +111,7 @@ def test_the_group_of_a_flushed_bucket_is_forgotten_at_once_unless_an_undo_needs
     owner.a.store.held = {LIVE.prefix}
     (owner.promise if is_open else owner.settle)()
     owner.command("b>", "FLUSHDB")
-    owner.command("trace", "Reserve", "PrepareStep", "Settled")
+    owner.command("trace", "AcquireLease", "PrepareStep", "Settled")
     assert owner.command("tick", 150) == [] and owner.votes.groups
     owner.a.store.held = set()
     assert not owner.remembers_after(10)

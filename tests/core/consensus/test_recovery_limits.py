@@ -92,7 +92,7 @@ def test_a_node_that_still_copies_a_slot_leaves_its_open_steps_to_the_others():
     owner.begin_filling()
     votes = owner.node("d").step_acceptor
     votes.promise(NAME, SLOT, votes.new_ballot(), [NAME], False, EVERYWHERE)
-    owner.command("trace", "Reserve", "PrepareStep")
+    owner.command("trace", "AcquireLease", "PrepareStep")
     assert owner.command("tick", 130) == [] and votes.is_open(NAME)
 
 

@@ -1,4 +1,4 @@
-"""What the holder of an agreed step (R12) does with its records, between the run and the write."""
+"""What the leaseholder of an agreed step (R12) does with its records, between the run and the write."""
 
 import pytest
 from tests.core.replacing import FAST, LIVE
@@ -58,16 +58,16 @@ def test_a_chosen_change_that_meets_an_unreadable_page_is_finished_later(scene, 
 
 
 def test_a_set_that_a_linearizable_step_has_not_seen_is_kept_as_a_late_write(scene):
-    """It has come to the holder alone, by repair, while the owners voted."""
+    """It has come to the leaseholder alone, by repair, while the owners voted."""
     scene.command("cut", "c")
     scene.command("c>", "RW.AT one SET {k}a late")
     scene.send("a", "RW.AT linearizable MSET {k}a 1 {k}b 1")
-    holder, row_key = scene.node("a"), LIVE.row_key(b"{k}a")
-    while not holder.step_acceptor.pending:
+    leaseholder, row_key = scene.node("a"), LIVE.row_key(b"{k}a")
+    while not leaseholder.step_acceptor.pending:
         scene.hop()
-    holder.store.records[row_key] = scene.node("c").store.records[row_key]
+    leaseholder.store.records[row_key] = scene.node("c").store.records[row_key]
     scene.run()
-    assert scene.output == ["a< OK"] and len(holder.late_writes.keys) == 1
+    assert scene.output == ["a< OK"] and len(leaseholder.late_writes.keys) == 1
 
 
 @pytest.mark.found_a_bug  # seed 1453005

@@ -12,7 +12,7 @@ from ringwise.core.replication.reads.read_repair import ReadRepair
 
 SCRIPT = "EVAL " + quote("return redis.call('APPEND', KEYS[1], ARGV[1])") + " 1"
 STRING = "SET KEY first,", "GET KEY"
-# The first write, a read, the update of the late holder, and that of the next one.
+# The first write, a read, the update of the late leaseholder, and that of the next one.
 RACES = {
     "EVAL": (*STRING, f"{SCRIPT} KEY late,", f"{SCRIPT} KEY next,"),
     "APPEND": (*STRING, "APPEND KEY late,", "APPEND KEY next,"),
@@ -76,7 +76,7 @@ def has_serial_order(race, key, times):
 
 
 @pytest.mark.parametrize(("race", "key"), [*((each, "k") for each in RACES), ("EVAL", "{k}a"), ("APPEND", "{k}a")])
-def test_no_read_shows_the_write_of_a_holder_that_was_overtaken(race, key):
+def test_no_read_shows_the_write_of_a_leaseholder_that_was_overtaken(race, key):
     """Seed 7066 of `--races` found it."""
     assert has_serial_order(race, key, 1) and has_serial_order(race, key, 2)
 
@@ -93,7 +93,7 @@ def test_a_fence_is_not_enough(race, monkeypatch):
     ("update", "key"),
     [("APPEND", "k"), pytest.param(SCRIPT, "k", id="EVAL k"), pytest.param(SCRIPT, "{k}a", id="EVAL {k}a")],
 )
-def test_the_write_of_a_dead_holder_hides_no_set_that_was_read_since(update, key):
+def test_the_write_of_a_dead_leaseholder_hides_no_set_that_was_read_since(update, key):
     """The SET takes over a request timeout, so an update that misses it has the greater stamp. Seed 6448 found it."""
     scene = Scene(3, FAST)
     assert played(scene, "hold a>*", f"a> SET {key} first,", "tick 1500") == ["a< -UNKNOWN"]

@@ -29,7 +29,7 @@ def scene():
 
 
 def after_set(scene, record=b"", value=b"new"):
-    return scene.shared.dots.write(record, Write(value), scene.holder.clock.issue())
+    return scene.shared.dots.write(record, Write(value), scene.leaseholder.clock.issue())
 
 
 def start(scene, work, *arguments):
@@ -64,8 +64,8 @@ def gathered(scene, afters=(), pending=(), is_agreed=True, differs=False):
             reads.take_pending(encode_chunk(*zip(*rows, strict=True)))
         reads.run_steps()
         for key, after in dict(afters).items():
-            draft = reads.open(key, after is not None)
-            draft.record = after or draft.record
+            working_copy = reads.open(key, after is not None)
+            working_copy.record = after or working_copy.record
             reads.used_keys[key].differs = differs
         made.append(WriteSet(reads, scene.keys, scene.shared, queue))
         made[0].gather([*reads.used_keys.values()], is_agreed)
@@ -193,7 +193,7 @@ def test_a_record_that_too_few_owners_have_is_confirmed_unless_the_write_has_all
     [(True, (False, True), True), (True, (False, False), False), (False, (True, True), False)],
 )
 def test_a_pending_change_of_a_linearizable_key_is_synced_at_any_level(scene, is_pending, marks, is_synced):
-    records = [versions.with_mark(after_set(scene)) if mark else after_set(scene) for mark in marks]
+    records = [versions.with_linearizable_flag(after_set(scene)) if mark else after_set(scene) for mark in marks]
     changes = dict(zip(KEYS, records, strict=False))
     writes = gathered(scene, pending=changes) if is_pending else gathered(scene, changes)
     assert finish(scene, writes.store_chosen, b"") == ["done"]
@@ -203,9 +203,9 @@ def test_a_pending_change_of_a_linearizable_key_is_synced_at_any_level(scene, is
 def test_a_pending_change_of_a_key_that_has_become_linearizable_is_kept_as_a_late_write(scene):
     scene.play("a> SET k old")
     change = after_set(scene, scene.record())
-    turn_into_registers(scene.owners, b"k", ballot_at(scene.holder))
+    turn_into_registers(scene.owners, b"k", ballot_at(scene.leaseholder))
     assert finish(scene, gathered(scene, pending={b"k": change}).store_chosen, b"") == ["done"]
-    assert len(scene.holder.late_writes.keys) == 1
+    assert len(scene.leaseholder.late_writes.keys) == 1
 
 
 def test_a_finished_change_does_not_bring_back_a_string_that_lost_an_earlier_race(scene):
@@ -251,7 +251,7 @@ def test_a_flush_ends_a_write_that_waits_for_the_disk(scene):
     row_key = scene.bucket.row_key(KEYS[2])
     ended = start(scene, writes.store_chosen, b"")
     scene.play("tick 30", "c> FLUSHDB", "load a", "tick 30")
-    assert ended == ["Flushed"] and row_key not in scene.holder.store.records
+    assert ended == ["Flushed"] and row_key not in scene.leaseholder.store.records
 
 
 # -- chosen.py
@@ -274,7 +274,7 @@ def test_no_change_is_stored_if_one_key_has_become_a_register_meanwhile(scene):
     scene.play("a> SET k old")
     first, local = scene.key(b"{k}a"), scene.record()
     changes = [(first, b"", after_set(scene)), (scene.key(), local, after_set(scene, local))]
-    turn_into_registers(scene.owners, b"k", ballot_at(scene.holder))
+    turn_into_registers(scene.owners, b"k", ballot_at(scene.leaseholder))
     assert store(scene, changes) is False
     assert first.heard == [("Busy", 0)] and not scene.record(b"{k}a")
 
@@ -294,7 +294,7 @@ def test_no_change_is_stored_if_one_key_has_an_unreadable_page(scene, monkeypatc
 
 
 def test_a_read_that_began_before_the_write_of_any_key_does_not_see_it(scene):
-    scene.holder.get(KEYS[1], QUORUM, heard := Heard(), 0)
+    scene.leaseholder.get(KEYS[1], QUORUM, heard := Heard(), 0)
     assert store(scene, [(scene.key(key), b"", after_set(scene)) for key in KEYS[:2]])
     scene.run()
     assert heard.outcomes == {0: ("found", b"")}

@@ -11,7 +11,7 @@ from ringwise.core.data.types.sorted_set import ranked
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 LIMIT = 1 << 30
 KINDS = "set", "hash", "zset", "list"
@@ -52,13 +52,13 @@ def draw(rng, kind, wall_ms):
 
 
 def changed(rng, kind, state, dots, wall_ms):
-    draft = Draft(state, wall_ms, wall_ms, dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
+    working_copy = WorkingCopy(state, wall_ms, wall_ms, dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
     operation, *arguments = draw(rng, kind, wall_ms)
     try:
-        result = operation(draft, *arguments)
+        result = operation(working_copy, *arguments)
     except Failure as failure:
         result = type(failure)
-    return draft.record, result
+    return working_copy.record, result
 
 
 def as_bytes(state):

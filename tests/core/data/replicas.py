@@ -16,7 +16,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types import counter as counters
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.counters import increment_once
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 LIMIT = 1 << 30  # bytes of a collection
 NOW_MS = 1_000_000
@@ -67,9 +67,9 @@ class Replica:
 
 def run(replica, operation, *arguments):
     clock = HybridClock(0, replica.next_stamp())
-    draft = Draft(replica.state, NOW_MS, NOW_MS, replica.dots, clock, Bucket(BucketRules()))
-    result = operation(draft, *arguments)
-    replica.state, replica.stamp = draft.record, clock.last
+    working_copy = WorkingCopy(replica.state, NOW_MS, NOW_MS, replica.dots, clock, Bucket(BucketRules()))
+    result = operation(working_copy, *arguments)
+    replica.state, replica.stamp = working_copy.record, clock.last
     return result
 
 

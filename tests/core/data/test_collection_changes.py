@@ -16,7 +16,7 @@ from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import CollectionTooLarge
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import hashes, sorted_sets
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 __all__ = ["tiny_pages"]
 
@@ -73,13 +73,15 @@ def test_writes_that_become_one_change_have_the_results_of_single_ones(kind):
         rng, state, told = Random(seed), b"", []
         sources = [DotSource(bytes([number]) * 6, b"inc1") for number in range(2)]
         for wall_ms in range(1000, 1030):
-            draft = Draft(state, wall_ms, wall_ms, rng.choice(sources), Stopped(0, stamp_at(wall_ms)), BUCKET)
+            working_copy = WorkingCopy(
+                state, wall_ms, wall_ms, rng.choice(sources), Stopped(0, stamp_at(wall_ms)), BUCKET
+            )
             for operation, *arguments in (draw(rng, kind, wall_ms) for _ in range(rng.randrange(8))):
-                told.append(operation(draft, *arguments))
+                told.append(operation(working_copy, *arguments))
                 if operation in (hashes.hash_increment, sorted_sets.score_increment) and rng.random() < 0.3:
-                    values = (versions.fields if kind == "hash" else versions.scores)(draft.record, wall_ms)
+                    values = (versions.fields if kind == "hash" else versions.scores)(working_copy.record, wall_ms)
                     assert told[-1] == values[arguments[-2]]
-            told.append(shown(kind, state := draft.record, wall_ms))
+            told.append(shown(kind, state := working_copy.record, wall_ms))
         return told
 
     for seed in range(10):
@@ -90,32 +92,33 @@ def test_writes_that_become_one_change_have_the_results_of_single_ones(kind):
 
 
 def test_writes_of_one_hold_are_one_delta_and_keep_the_limit():
-    draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
-    hashes.hash_set(draft, LIMIT, *(b"%d" % each for each in range(400)))
+    working_copy = WorkingCopy(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
+    hashes.hash_set(working_copy, LIMIT, *(b"%d" % each for each in range(400)))
     for number in range(20):
-        hashes.hash_set(draft, LIMIT, b"new %d" % (number % 10), b"v")
+        hashes.hash_set(working_copy, LIMIT, b"new %d" % (number % 10), b"v")
     assert (
-        len(draft.record.revisions) == 1 and len(deltas.decode_delta(draft.record.revisions.last.delta).siblings) == 10
+        len(working_copy.record.revisions) == 1
+        and len(deltas.decode_delta(working_copy.record.revisions.last.delta).siblings) == 10
     )
-    limit = records.size_of(draft.record) + 1000
+    limit = records.size_of(working_copy.record) + 1000
     for _ in range(50):
-        hashes.hash_set(draft, limit, b"same", b"v" * 600)
+        hashes.hash_set(working_copy, limit, b"same", b"v" * 600)
     with pytest.raises(CollectionTooLarge):
-        hashes.hash_set(draft, limit, b"other", b"v" * 600)
-    assert len(draft.record.rows[b"same"]) == 1 and b"other" not in draft.record.rows
+        hashes.hash_set(working_copy, limit, b"other", b"v" * 600)
+    assert len(working_copy.record.rows[b"same"]) == 1 and b"other" not in working_copy.record.rows
 
 
 @pytest.mark.parametrize(("size", "is_kept"), [(50, False), (900, True)])
 def test_only_a_long_order_follows_changes_that_nobody_reads(size, is_kept):
-    draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
+    working_copy = WorkingCopy(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
     sorted_sets.score_set(
-        draft, LIMIT, 0, *(part for each in range(size) for part in (b"%d" % each, score_bytes(each)))
+        working_copy, LIMIT, 0, *(part for each in range(size) for part in (b"%d" % each, score_bytes(each)))
     )
-    assert draft.record.in_order()[0] == (0.0, b"0")
+    assert working_copy.record.in_order()[0] == (0.0, b"0")
     for score in range(100):
-        sorted_sets.score_set(draft, LIMIT, 0, b"7", score_bytes(-score))
-    assert (draft.record.derived is not None) == is_kept
-    assert draft.record.in_order()[0] == (-99.0, b"7")
+        sorted_sets.score_set(working_copy, LIMIT, 0, b"7", score_bytes(-score))
+    assert (working_copy.record.derived is not None) == is_kept
+    assert working_copy.record.in_order()[0] == (-99.0, b"7")
 
 
 def test_a_change_leaves_alone_what_other_threads_have_decoded_of_the_same_bytes():
@@ -124,7 +127,7 @@ def test_a_change_leaves_alone_what_other_threads_have_decoded_of_the_same_bytes
         for _ in range(20):
             state = changed(rng, "zset", state, dots, 1000)[0]
         stored = records.encoded(state)
-        draft = Draft(stored, 1001, 1001, dots, Stopped(0, stamp_at(1001)), BUCKET)
-        sorted_sets.score_set(draft, LIMIT, 0, b"new", score_bytes(1.0))
-        assert deltas.is_delta(collection_sync.as_sent(stored[:8], draft.record)[1])
+        working_copy = WorkingCopy(stored, 1001, 1001, dots, Stopped(0, stamp_at(1001)), BUCKET)
+        sorted_sets.score_set(working_copy, LIMIT, 0, b"new", score_bytes(1.0))
+        assert deltas.is_delta(collection_sync.as_sent(stored[:8], working_copy.record)[1])
         assert b"new" not in as_indexed(stored).rows

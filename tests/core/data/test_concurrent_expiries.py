@@ -12,14 +12,17 @@ from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.sim.small_trees import small_trees
 
 KINDS = {
-    "set": (lambda draft, name: sets.set_add(draft, LIMIT, name), versions.members),
-    "hash": (lambda draft, name: hashes.hash_set(draft, LIMIT, name, b"v"), versions.fields),
-    "board": (lambda draft, name: sorted_sets.score_increment(draft, LIMIT, 0, name, score_bytes(1)), versions.scores),
-    "list": (lambda draft, name: lists.list_push(draft, LIMIT, False, True, name), or_list.elements),
+    "set": (lambda working_copy, name: sets.set_add(working_copy, LIMIT, name), versions.members),
+    "hash": (lambda working_copy, name: hashes.hash_set(working_copy, LIMIT, name, b"v"), versions.fields),
+    "board": (
+        lambda working_copy, name: sorted_sets.score_increment(working_copy, LIMIT, 0, name, score_bytes(1)),
+        versions.scores,
+    ),
+    "list": (lambda working_copy, name: lists.list_push(working_copy, LIMIT, False, True, name), or_list.elements),
 }
 
 
@@ -30,9 +33,9 @@ class Key:
     def after(self, state, node, changes):
         """`changes` has a new member or an expiry for each time."""
         for wall_ms, change in changes.items():
-            draft = Draft(state, wall_ms, wall_ms, self.nodes[node], Stopped(0, stamp_at(wall_ms)), BUCKET)
-            (self._add if isinstance(change, bytes) else expiry.expire)(draft, change)
-            state = draft.record
+            working_copy = WorkingCopy(state, wall_ms, wall_ms, self.nodes[node], Stopped(0, stamp_at(wall_ms)), BUCKET)
+            (self._add if isinstance(change, bytes) else expiry.expire)(working_copy, change)
+            state = working_copy.record
         return state
 
     def shown(self, state, wall_ms=500):

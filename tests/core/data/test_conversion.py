@@ -24,7 +24,7 @@ FAST = fast_ballot_of(1, PROPOSER)
 OLD = DotSource(b"node01", b"inc1").put(b"", b"old", 1)
 NEW = DotSource(b"node02", b"inc1").put(OLD, b"new", 2)
 RIVAL = DotSource(b"node03", b"inc1").put(b"", b"rival", 3)
-MARKED = versions.with_mark(NEW)
+MARKED = versions.with_linearizable_flag(NEW)
 
 
 def register(promised, accepted, state, base=b""):

@@ -18,32 +18,32 @@ from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, expiry_value, pa
 from ringwise.core.errors import RecordDamaged, WrongType
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, sets, strings
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.field_expiry import KEEP, drop_expired, fields_expire, fields_set
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.sim.small_trees import small_trees
 
 CHANGES = {
-    "set": lambda draft, name, number: hashes.hash_set(draft, LIMIT, name, b"%d" % number),
-    "add": lambda draft, name, number: hashes.hash_increment(draft, LIMIT, name, b"%d" % number),
-    "expire": lambda draft, name, ms: fields_expire(draft, LIMIT, ms, 0, [name]),
-    "persist": lambda draft, name, _: fields_expire(draft, LIMIT, 0, 0, [name]),
-    "setex": lambda draft, name, ms: fields_set(draft, LIMIT, ms, [name, b"7"]),
-    "keep": lambda draft, name, _: fields_set(draft, LIMIT, KEEP, [name, b"8"]),
-    "remove": lambda draft, name, _: hashes.hash_remove(draft, name),
+    "set": lambda working_copy, name, number: hashes.hash_set(working_copy, LIMIT, name, b"%d" % number),
+    "add": lambda working_copy, name, number: hashes.hash_increment(working_copy, LIMIT, name, b"%d" % number),
+    "expire": lambda working_copy, name, ms: fields_expire(working_copy, LIMIT, ms, 0, [name]),
+    "persist": lambda working_copy, name, _: fields_expire(working_copy, LIMIT, 0, 0, [name]),
+    "setex": lambda working_copy, name, ms: fields_set(working_copy, LIMIT, ms, [name, b"7"]),
+    "keep": lambda working_copy, name, _: fields_set(working_copy, LIMIT, KEEP, [name, b"8"]),
+    "remove": lambda working_copy, name, _: hashes.hash_remove(working_copy, name),
 }
 RARE = [
-    lambda draft, *_: drop_expired(draft, draft.wall_ms),
-    lambda draft, *_: strings.delete(draft),
-    lambda draft, _, ms: expiry.expire(draft, ms),
-    lambda draft, *_: counters.increment(draft, b"1"),
-    lambda draft, name, _: sets.set_add(draft, LIMIT, name),
+    lambda working_copy, *_: drop_expired(working_copy, working_copy.wall_ms),
+    lambda working_copy, *_: strings.delete(working_copy),
+    lambda working_copy, _, ms: expiry.expire(working_copy, ms),
+    lambda working_copy, *_: counters.increment(working_copy, b"1"),
+    lambda working_copy, name, _: sets.set_add(working_copy, LIMIT, name),
 ]
 
 
 def change(node, wall_ms, operation, *arguments):
-    draft = Draft(node.state, wall_ms, wall_ms, node.dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
-    operation(draft, *arguments)
-    node.state = draft.record
+    working_copy = WorkingCopy(node.state, wall_ms, wall_ms, node.dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
+    operation(working_copy, *arguments)
+    node.state = working_copy.record
 
 
 def shown(record, wall_ms):

@@ -46,7 +46,7 @@ from ringwise.core.data.types.or_map import HASH, SORTED
 from ringwise.core.data.types.sorted_set import LEX, RANK, SCORE, Range, ranked
 from ringwise.core.errors import Failure, RecordDamaged, WrongType
 from ringwise.core.operations.copy import forget, read_context
-from ringwise.core.operations.draft import NX
+from ringwise.core.operations.working_copy import NX
 
 OPERATIONS = [
     "sadd", "srem", "sstore", "hset", "hincr", "hrem", "hstore", "zadd", "zincr", "zrem", "zstore", "set", "del", "incr",
@@ -509,7 +509,7 @@ def test_a_large_record_that_is_bytes_becomes_rows_when_it_is_merged() -> None:
 def test_what_is_a_row_is_told_by_how_its_type_begins() -> None:
     """core/data/record.py knows no types, and must agree with those that are there."""
     types = frozenset().union(*maps.ROLES.values())
-    others = {sets.MARK, counters.EXPIRY, counters.CONTRIBUTION, ESTIMATE, ""}
+    others = {sets.MEMBER_TOMBSTONE, counters.EXPIRY, counters.CONTRIBUTION, ESTIMATE, ""}
 
     def of(content_type: str) -> record.Sibling:
         return record.Sibling(b"a" * 16, 1, 1, 0, 0, content_type, False, b"")

@@ -44,9 +44,9 @@ from ringwise.core.errors import (
     ScoreNotANumber,
     WrongType,
 )
-from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.strings import delete
 from ringwise.core.operations.table import OPERATIONS
+from ringwise.core.operations.working_copy import GT, LT, NX, XX
 
 NAMES = (b"f", b"g", b"h")
 
@@ -421,7 +421,7 @@ def test_nor_where_all_was_deleted_or_replaced_and_what_that_left_was_covered(ki
         meet(a, b)
         assert kind.shown(a) == {b"g": 1}
         kind.add(a, b"f", 1)
-        kind.remove(b, b"g")  # replaces the mark
+        kind.remove(b, b"g")  # replaces the member tombstone
         kind.add(b, b"f", 1)
         meet(a, b)
         assert kind.shown(a) == kind.shown(b) == {b"f": 2}
@@ -435,7 +435,7 @@ def test_a_plain_field_leaves_nothing_but_one_mark(kind: type[Hash]) -> None:
         before = versions.max_stamp(a.state)
         kind.remove(a, b"%d" % number)
         assert versions.max_stamp(a.state) > before, "the greatest stamp does not fall"
-    assert [each.content_type for each in record.unpack(a.state).siblings] == [sets.MARK]
+    assert [each.content_type for each in record.unpack(a.state).siblings] == [sets.MEMBER_TOMBSTONE]
     assert versions.visible_version(a.state, NOW_MS) is None
 
 

@@ -16,7 +16,7 @@ from ringwise.core.operations.streams import ANY, stream_add, stream_delete, str
 def history(rng):
     """Returns the entries that are left, and those that the group has delivered."""
     nodes, under_way, delivered = replicas(), [], set()
-    run(nodes[0], lambda draft: group_set(draft, LIMIT, stream_of(draft), b"g", LEAST_ID, 0))
+    run(nodes[0], lambda working_copy: group_set(working_copy, LIMIT, stream_of(working_copy), b"g", LEAST_ID, 0))
     for node in nodes[1:]:
         node.merge(encoded(nodes[0].state))
 
@@ -33,7 +33,7 @@ def history(rng):
             run(node, stream_add, LIMIT, True, ANY, ANY, pack_fields((b"n", b"%d" % number)), None)
         elif kind == "delete" and entries(node):
             id_ = rng.choice(entries(node))[ENTRY_ID]
-            run(node, lambda draft, id_=id_: stream_delete(draft, stream_of(draft), [id_]))
+            run(node, lambda working_copy, id_=id_: stream_delete(working_copy, stream_of(working_copy), [id_]))
         elif kind == "read":
             read(node, rng.randrange(3))
         elif kind == "repair":

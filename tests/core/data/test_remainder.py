@@ -15,7 +15,7 @@ from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, field_expiry, hashes, strings
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.sim.small_trees import small_trees
 
 DEAD_MS, END_MS = 50_000, 100_000
@@ -26,10 +26,10 @@ def source(number):
 
 
 def after(state, dots, wall_ms, operation, *arguments):
-    draft = Draft(state, wall_ms, wall_ms, dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
+    working_copy = WorkingCopy(state, wall_ms, wall_ms, dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
     with suppress(Failure):
-        operation(draft, *arguments)
-    return draft.record
+        operation(working_copy, *arguments)
+    return working_copy.record
 
 
 def change(rng, kind, wall_ms):

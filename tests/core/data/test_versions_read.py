@@ -29,7 +29,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Record, Sibling
 from ringwise.core.data.types.counter import EXPIRY, session_actor
 from ringwise.core.data.types.or_map import HASH, KINDS, SORTED
-from ringwise.core.data.types.or_set import MARK, MEMBER
+from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE
 from ringwise.core.errors import NotHyperLogLog, WrongType
 
 A, B = b"A" * 16, b"B" * 16
@@ -228,7 +228,7 @@ def version(
         pytest.param([version(A), version(B, deleted=True)], False, id="a value that a deletion hides"),
         pytest.param([version(A, deleted=True), version(B, deleted=True)], True, id="deleted twice"),
         pytest.param([version(A, deleted=True), version(B, THEN, deleted=True)], False, id="deleted again just then"),
-        pytest.param([version(A, content_type=MARK)], True, id="a mark alone"),
+        pytest.param([version(A, content_type=MEMBER_TOMBSTONE)], True, id="a mark alone"),
         pytest.param([version(A, content_type=MEMBER)], False, id="a member"),
         pytest.param([version(A, content_type=MEMBER), version(B, deleted=True)], False, id="a member beside that"),
         pytest.param([version(A, content_type=MEMBER), version(B, BEFORE, WALL_MS, EXPIRY)], True, id="an expired set"),

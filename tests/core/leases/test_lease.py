@@ -8,7 +8,7 @@ from tests.core.transcript import Scene
 
 from ringwise.core.consistency import level_named
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
-from ringwise.core.peers.messages import Reserve
+from ringwise.core.peers.messages import AcquireLease
 
 ROW = LIVE.row_key(KEY)
 
@@ -48,7 +48,7 @@ def test_records_that_only_differ_leave_no_doubt_about_an_earlier_leaseholder(sc
 
 @pytest.mark.parametrize(("level", "is_read"), [(b"quorum", True), (b"all", False), (b"r=2,w=1", False)])
 def test_a_check_without_grants_is_a_read_only_if_the_level_reads_and_writes_a_majority(scene, level, is_read):
-    assert lease_of_a(scene, "Reserve", level).forgo_grants() == is_read
+    assert lease_of_a(scene, "AcquireLease", level).forgo_grants() == is_read
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_a_release_names_the_write_unless_the_granter_has_confirmed_a_success(sc
     receive = granter.receive
 
     def note_release(link, message):
-        if isinstance(message, Reserve):
+        if isinstance(message, AcquireLease):
             released.extend(message.released.values())
         receive(link, message)
 

@@ -169,7 +169,7 @@ def test_the_sender_hears_whether_an_update_has_found_its_hidden_set(fate):
         scene.node("c").writes.batches.proposed[ROW] = record, update
     (reply,) = scene.write_frame(record)
     assert reply.higher == [(0, 9)]
-    assert (reply.contested, reply.holders) == (([], []) if fate == "hidden" else ([0], [b""]))
+    assert (reply.contested, reply.leaseholders) == (([], []) if fate == "hidden" else ([0], [b""]))
 
 
 @pytest.mark.parametrize("record", [DELTA, add(b"", b"n", b"new")], ids=["delta", "state"])
@@ -296,7 +296,7 @@ def store(scene, local, record, merge=versions.merge):
 
 def test_a_state_that_the_linearizable_record_has_seen_is_no_late_write():
     scene, seen = Meeting(), put(b"", b"x", 5)
-    marked = versions.with_mark(put(seen, b"y", 6))
+    marked = versions.with_linearizable_flag(put(seen, b"y", 6))
     assert store(scene, seen, marked) == marked and not scene.late_writes()
 
 

@@ -16,7 +16,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.conditional import EQUAL, set_if
-from ringwise.core.operations.draft import XX
+from ringwise.core.operations.working_copy import XX
 from ringwise.core.peers.messages import decode
 from ringwise.wire.frame import FrameReader
 

@@ -12,35 +12,35 @@ from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_map import HASH, SORTED, score_bytes
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets, strings
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 LIMIT = 10**6
 SEEDS = 15
 # By type: how to add a member, how to remove one, and the members of a record.
 TYPES = {
     "set": (
-        lambda draft, new: sets.set_add(draft, 0, new),
+        lambda working_copy, new: sets.set_add(working_copy, 0, new),
         sets.set_remove,
         lambda *at: versions.members_in(*at).by_name,
     ),
     "hash": (
-        lambda draft, new: hashes.hash_set(draft, 0, new, b"1"),
+        lambda working_copy, new: hashes.hash_set(working_copy, 0, new, b"1"),
         hashes.hash_remove,
         lambda *at: versions.fields_in(HASH, *at),
     ),
     "counts": (
-        lambda draft, new: hashes.hash_increment(draft, 0, new, b"1"),
+        lambda working_copy, new: hashes.hash_increment(working_copy, 0, new, b"1"),
         hashes.hash_remove,
         lambda *at: versions.fields_in(HASH, *at),
     ),
     "sorted": (
-        lambda draft, new: sorted_sets.score_set(draft, 0, 0, new, score_bytes(1)),
+        lambda working_copy, new: sorted_sets.score_set(working_copy, 0, 0, new, score_bytes(1)),
         sorted_sets.score_remove,
         lambda *at: versions.fields_in(SORTED, *at),
     ),
     "list": (
-        lambda draft, new: lists.list_push(draft, LIMIT, False, True, new),
-        lambda draft, _: lists.list_pop(draft, True, 1),
+        lambda working_copy, new: lists.list_push(working_copy, LIMIT, False, True, new),
+        lambda working_copy, _: lists.list_pop(working_copy, True, 1),
         or_list.elements,
     ),
 }
@@ -54,17 +54,17 @@ def run_history(seed, add, remove, members):
         if rng.random() < 0.6:
             states[at] = versions.merge(states[at], rng.choice(states))
         wall_ms = now_ms - 2 * at
-        draft = Draft(states[at], wall_ms, wall_ms, nodes[at], Stopped(0, stamp_at(now_ms)), BUCKET)
-        before = {*members(draft.record, wall_ms)}
+        working_copy = WorkingCopy(states[at], wall_ms, wall_ms, nodes[at], Stopped(0, stamp_at(now_ms)), BUCKET)
+        before = {*members(working_copy.record, wall_ms)}
         changes = {
             (add, new): 6,
             (remove, min(before, default=new)): 5,
             (expiry.expire, rng.choice((0, wall_ms + 2, wall_ms + 3))): 6,
             (strings.delete,): 1,
         }
-        draft.apply(*rng.choices([*changes], [*changes.values()])[0])
-        states[at] = draft.record
-        assert {*members(draft.record, wall_ms)} <= {*before, new}, f"seed {seed} at {now_ms}"
+        working_copy.apply(*rng.choices([*changes], [*changes.values()])[0])
+        states[at] = working_copy.record
+        assert {*members(working_copy.record, wall_ms)} <= {*before, new}, f"seed {seed} at {now_ms}"
 
 
 @pytest.mark.parametrize("form", [NEVER, ALWAYS])

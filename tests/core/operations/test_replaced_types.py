@@ -50,10 +50,10 @@ def test_only_the_shown_type_counts_towards_the_limit(add):
 @pytest.mark.parametrize("fields", [200, 400])
 def test_changes_of_the_shown_type_pass_over_neither_type_and_keep_one_mark(fields, monkeypatch):
     record = sadd([b"first"]).apply(HERE, above_a_hash(sadd, fields), 400, 0)
-    marks = replaced_types(record)
+    tombstones = replaced_types(record)
     monkeypatch.setattr(Rows, "values", lambda _: pytest.fail("it reads all rows"))
     for name in [b"newest", *NAMES[:30]]:
         for change in sadd([b"new " + name]), RemoveMembers([name]):
             record = change.apply(HERE, record, 500, 0)
             assert change.result == 1
-    assert replaced_types(record) == marks and len(record.others) == 2
+    assert replaced_types(record) == tombstones and len(record.others) == 2

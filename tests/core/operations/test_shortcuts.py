@@ -17,7 +17,7 @@ from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, sets, sorted_sets, strings
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 
 class GeneralDots(DotSource):
@@ -67,16 +67,18 @@ def history(seed, source):
         if rng.random() < 0.05:
             nodes[at].retire(states[at])
         clock = Stopped(0, stamp_at(wall_ms - 2 * at))
-        draft = Draft(states[at], wall_ms, wall_ms, nodes[at], clock, BUCKET)
+        working_copy = WorkingCopy(states[at], wall_ms, wall_ms, nodes[at], clock, BUCKET)
         try:
-            result = draft.apply(*draw(rng, seed % 4, wall_ms))
+            result = working_copy.apply(*draw(rng, seed % 4, wall_ms))
         except Failure as failure:
             result = type(failure)
-        states[at] = draft.record
-        assert draft.exists() is (draft.visible() is not None)
-        assert records.unpack(draft.record) == records.decode(bytes(bytearray(records.encoded(draft.record))))
-        scores = versions.scores(draft.record, wall_ms + 5)
-        told.append((result, records.encoded(draft.record), scores and dict(scores)))
+        states[at] = working_copy.record
+        assert working_copy.exists() is (working_copy.visible() is not None)
+        assert records.unpack(working_copy.record) == records.decode(
+            bytes(bytearray(records.encoded(working_copy.record)))
+        )
+        scores = versions.scores(working_copy.record, wall_ms + 5)
+        told.append((result, records.encoded(working_copy.record), scores and dict(scores)))
     return told
 
 
@@ -93,8 +95,8 @@ def test_shortcuts_give_the_same_records_and_results(form, monkeypatch):
 
 @pytest.mark.parametrize("parts", [(3,), (1, 2), (0.5, 2), (2, 1)])
 def test_a_large_sorted_set_is_in_order_before_its_first_range_is_read(parts):
-    draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
+    working_copy = WorkingCopy(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
     for number, part in enumerate(parts):
         members = [(b"%d:%d" % (number, i), score_bytes(i)) for i in range(int(part * 500) - 1)]
-        sorted_sets.score_set(draft, 0, 0, *(each for pair in members for each in pair))
-    assert draft.record.derived is not None
+        sorted_sets.score_set(working_copy, 0, 0, *(each for pair in members for each in pair))
+    assert working_copy.record.derived is not None

@@ -66,7 +66,7 @@ def test_its_client_gets_the_outcome_if_that_one_dies(scene, line, reply):
 def test_a_script_at_local_strong_does_not_go_to_a_distant_holder(scene, script):
     assert scene.command("e>", f"RW.AT local_strong {script}") == ["e< 1"]
     scene.command("cut", "e>ab")
-    scene.command("trace", "Forward", "PartRequest")
+    scene.command("trace", "Forward", "ParticipantRequest")
     output = scene.command("e>", f"RW.AT local_strong {script}") + scene.command("tick", 2 * TIMEOUT_MS)
     assert output == ["e< -NOQUORUM"]
 

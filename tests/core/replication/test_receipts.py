@@ -276,6 +276,6 @@ def test_key_events_give_no_error_to_a_write_with_a_context():
 def test_a_former_owner_passes_a_step_on_with_the_same_receipt(first, line, reply):
     scene = Scene(5, replace(FAST, request_timeout_ms=5000))
     scene.command("a>", first)
-    scene.command("drop", "a>*", "Reserve")
+    scene.command("drop", "a>*", "AcquireLease")
     steps = ("d>", line), ("move", "bce"), ("settle", "a"), ("heal",), ("tick", "7000")
     assert [each for words in steps for each in scene.command(*words)] == [f"d< {reply}"]

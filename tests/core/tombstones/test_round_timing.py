@@ -14,7 +14,7 @@ from ringwise.core.consistency import ALL
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.operations.field_expiry import fields_set
-from ringwise.core.peers.marks import Marks
+from ringwise.core.peers.disk_marks import DiskMarks
 from ringwise.core.peers.messages import CheckReply, CheckTombstones, DropTombstones, Quiesce
 from ringwise.core.tombstones.collector import PAUSE_MS, ROUND_WAIT_MS
 from ringwise.core.tombstones.pace import PAGE_NAMES, PAGE_NAMES_MIN
@@ -133,7 +133,7 @@ def test_a_round_fails_if_the_link_to_an_owner_breaks_before_its_frame():
 
 
 def test_a_round_waits_for_quiescence_as_much_longer_as_the_slowest_disk_needs_for_its_marks(monkeypatch):
-    monkeypatch.setattr(Marks, "publish_ms", 700)
+    monkeypatch.setattr(DiskMarks, "publish_ms", 700)
     cluster = Found()
     cluster.taps[Quiesce] = dropped
     cluster.until(lambda: cluster.of_type(Quiesce), 100)

@@ -71,7 +71,7 @@ def test_a_round_gives_a_silent_member_up_and_names_it_until_a_later_round_succe
     collector = cluster.collector
     cluster.silence(kind)
     sent_ms = cluster.until_sent(kind).at_ms
-    patience_ms = 10 * TIMEOUT_MS + (cluster.first.marks.publish_ms if kind is Quiesce else 0)
+    patience_ms = 10 * TIMEOUT_MS + (cluster.first.disk_marks.publish_ms if kind is Quiesce else 0)
     cluster.until(lambda: not collector.running)
     failed_ms = cluster.now_ms
     assert 0 < failed_ms - sent_ms - patience_ms <= 40

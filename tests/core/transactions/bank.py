@@ -38,7 +38,7 @@ class Bank(Scene):
     def lock_only_k(self, line):
         """Returns the coordinator, whose order to lock the other key is still under way."""
         self.send(coordinator := self.roles["the coordinator"], line)
-        while not any(self.node(name).participant.leases for name in self.other_owners):
+        while not any(self.node(name).participants.leases for name in self.other_owners):
             self.hop()
         self.command("hold", f"{coordinator}>{self.other_owners}")
         assert any(self.node(name).step_acceptor.pending_slots() for name in "abc")
@@ -49,7 +49,7 @@ class Bank(Scene):
 
     def has_work(self):
         return any(
-            node.participant.leases or node.part_requests.open or node.step_acceptor.pending_slots()
+            node.participants.leases or node.participant_requests.open or node.step_acceptor.pending_slots()
             for node in self.nodes
         )
 

@@ -1,8 +1,8 @@
 """An exhaustive model of steps across two groups (R17), beside a plain SET, an increment, and a reader that cleans up.
 
-That the agreed steps of one group run one after another is the result of test_late_holder_model.py, and is taken for granted
+That the agreed steps of one group run one after another is the result of test_late_leaseholder_model.py, and is taken for granted
 here. A group's value is the writes that it has. Any client may stop for ever between two actions, and a part may lose its
-promise at any moment: its holder is late or dead, or its slot has moved.
+promise at any moment: its leaseholder is late or dead, or its slot has moved.
 
 A step on copies has read any earlier state of each group. It locks only those that it writes, and then checks the others.
 A large RENAME stores its last part without an intent, and its decision follows from that.

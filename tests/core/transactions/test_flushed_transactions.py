@@ -64,7 +64,7 @@ def test_no_transfer_is_torn_or_lost(seed):
 
 @pytest.mark.parametrize("asker", range(5))
 def test_the_next_incarnation_gives_no_verdict_on_an_earlier_transaction(asker):
-    """It would be an abort, for which a holder drops its intents. Some of these nodes forward the question."""
+    """It would be an abort, for which a leaseholder drops its intents. Some of these nodes forward the question."""
     cluster, outcomes = Racing(5), []
     node = cluster.nodes[asker]
     intent = Intent(node.bucket.slot_of(b"decision"), node.bucket.row_key(b"decision"), is_synced=False)

@@ -1,4 +1,5 @@
-"""One part gets its orders from the test, which puts faults between them (R17). Its holder is a, and its usual voter b."""
+"""One participant gets its orders from the test, which puts faults between them (R17). Its leaseholder is a, and its usual
+voter b."""
 
 from types import SimpleNamespace
 
@@ -41,16 +42,16 @@ PLACEMENT = Placement(bytes(ACTOR_BYTES), b"k")
 
 
 class Orders(Wiretap):
-    """`outcome` is the report or the failure of the last order, or None while the part waits."""
+    """`outcome` is the report or the failure of the last order, or None while the participant waits."""
 
-    def run_part(self, *lines, holder="a", bucket="0", level="strong", avoided=(), repairs=False):
-        """Begins the part, and runs these commands on the holder's records."""
-        self.holder = self.node(holder)
-        self.shared = self.holder.participant._shared
-        self.bucket = self.holder.buckets.find(bucket)
+    def run_part(self, *lines, leaseholder="a", bucket="0", level="strong", avoided=(), repairs=False):
+        """Begins the participant, and runs these commands on the leaseholder's records."""
+        self.leaseholder = self.node(leaseholder)
+        self.shared = self.leaseholder.participants._shared
+        self.bucket = self.leaseholder.buckets.find(bucket)
         counts = {self.ids[name]: count for name, count in dict(avoided).items()}
         terms = Terms(self.bucket.prefix, level.encode(), counts, repairs, 0, self.wall_ms)
-        self.part = self.holder.participant.begin(b"attempt", self.bucket, terms)
+        self.participant = self.leaseholder.participants.begin(b"attempt", self.bucket, terms)
         commands = [tuple(line.encode().split()) for line in lines]
         items = [(words[1], (LINE_2, words), 0) for words in commands]
         assert self.serve(Order([words[1] for words in commands], items)) is Report
@@ -64,16 +65,16 @@ class Orders(Wiretap):
 
         def work():
             try:
-                self.outcome = self.part.serve(order)
+                self.outcome = self.participant.serve(order)
             except Failure as failure:
                 self.outcome = failure
 
         self.outcome = None
-        self.in_turn(lambda: self.holder.fibers.start(work))
+        self.in_turn(lambda: self.leaseholder.fibers.start(work))
         return self.after()
 
     def in_turn(self, action):
-        self.due.setdefault(self.holder.id, []).append(action)
+        self.due.setdefault(self.leaseholder.id, []).append(action)
 
     def after(self, *lines):
         """Plays these lines, and returns the class of the outcome, or None."""
@@ -93,13 +94,13 @@ class Orders(Wiretap):
         return [any(group.intent for group in each.groups) for each in self.asked()]
 
     def avoided(self):
-        return {self.names[node]: count for node, count in self.part.terms.avoided.items()}
+        return {self.names[node]: count for node, count in self.participant.terms.avoided.items()}
 
     def do_change(self, *slots):
-        """Makes a new topology, for which the holder takes these slots to have other owners."""
-        epoch = self.holder.topology.epoch
+        """Makes a new topology, for which the leaseholder takes these slots to have other owners."""
+        epoch = self.leaseholder.topology.epoch
         self.play(f"a> RW.BUCKET SET 2 TTL {epoch}")
-        self.until(lambda: self.holder.topology.epoch > epoch)
+        self.until(lambda: self.leaseholder.topology.epoch > epoch)
         if slots:
             change_slots(self.node("a").topology, *map(int, slots))
 
@@ -113,7 +114,7 @@ def on_keys(command, count):
 
 def test_a_node_that_does_not_own_a_key_gives_up():
     scene = Orders(4)
-    scene.run_part("INCR k", holder="d")
+    scene.run_part("INCR k", leaseholder="d")
     assert scene.order(CHECK) is Busy
     assert not any(type(each) is LockGroups for _, each in scene.messages)
 
@@ -131,9 +132,9 @@ def test_a_move_before_the_lock_does_not_count():
     scene = Orders()
     scene.run_part("INCR k")
     assert scene.order(LOCK) is Report
-    locked_in = scene.holder.topology.epoch
+    locked_in = scene.leaseholder.topology.epoch
     scene.play("change")
-    change_slots(scene.holder.topology, SLOT, later=locked_in - scene.holder.topology.epoch)
+    change_slots(scene.leaseholder.topology, SLOT, later=locked_in - scene.leaseholder.topology.epoch)
     assert scene.order(CHECK) is Report
 
 
@@ -151,7 +152,7 @@ def test_nothing_is_promised_for_a_slot_that_moves_while_its_record_is_loaded():
     scene.play("unload a")
     assert scene.order(CHECK) is None
     assert scene.after(f"change {SLOT}", "load a") is Busy
-    assert not scene.part.frames() and not scene.asked()
+    assert not scene.participant.frames() and not scene.asked()
 
 
 def test_nothing_is_accepted_for_a_slot_that_moves_while_its_record_is_loaded_again():
@@ -161,7 +162,7 @@ def test_nothing_is_accepted_for_a_slot_that_moves_while_its_record_is_loaded_ag
     scene.order(CHECK)
     assert scene.after("unload a", "deliver") is None
     assert scene.after(f"change {SLOT}", "load a") is Busy
-    assert not scene.holder.step_acceptor.pending_slots()
+    assert not scene.leaseholder.step_acceptor.pending_slots()
 
 
 @pytest.mark.parametrize(("level", "scope"), [("strong", EVERYWHERE), ("each_quorum", EACH)])
@@ -173,10 +174,10 @@ def test_the_voters_learn_the_scope_of_the_ballot(level, scope):
     assert scene.outcome.can_decide is (scope == EVERYWHERE)
 
 
-# -- conflicts at the holder
+# -- conflicts at the leaseholder
 
 
-def test_no_voter_is_asked_if_the_record_of_the_holder_has_changed():
+def test_no_voter_is_asked_if_the_record_of_the_leaseholder_has_changed():
     scene = Orders()
     scene.run_part("INCR k")
     scene.play("a> SET k 5")
@@ -190,14 +191,14 @@ def test_a_write_to_a_group_that_the_voter_has_already_checked_is_a_conflict(wri
     scene.play("stall b>a StepVote")
     assert scene.order(CHECK) is None
     assert scene.after(write, "tick 20", "deliver") is Conflict
-    assert not scene.holder.step_acceptor.checks
+    assert not scene.leaseholder.step_acceptor.checks
 
 
 @pytest.mark.parametrize(("command", "outcome"), [("INCR", Conflict), ("GET", Report)])
 def test_an_inquiry_since_the_run_stops_only_changes(command, outcome):
     scene = Orders()
     scene.run_part(f"{command} k")
-    scene.part.copies.inquiries -= 1
+    scene.participant.copies.inquiries -= 1
     assert scene.order(CHECK) is outcome
 
 
@@ -231,10 +232,10 @@ def test_a_plain_set_does_not_get_the_dot_of_an_intent():
     scene.order(CHECK)
     scene.play("a> RW.AT one SET k 2")
     intended = decode_chunk(scene.asked()[0].groups[0].intent).records[1]
-    assert versions.newest(scene.holder.store.records[scene.row_key("k")]).dot != versions.newest(intended).dot
+    assert versions.newest(scene.leaseholder.store.records[scene.row_key("k")]).dot != versions.newest(intended).dot
 
 
-def test_the_holder_logs_its_promise_before_it_asks():
+def test_the_leaseholder_logs_its_promise_before_it_asks():
     scene = Orders()
     scene.run_part("INCR k")
     scene.play("disk a slow", "a> SET j 1")
@@ -315,7 +316,7 @@ def test_a_slow_machine_has_more_patience():
     scene = Orders(hedge_ms=10)
     scene.run_part("INCR k")
     scene.play("hold b>a")
-    scene.holder.now.slowness = 4.0
+    scene.leaseholder.now.slowness = 4.0
     scene.order(CHECK)
     assert scene.after("tick 80") is None
     assert scene.after("tick 100") is Busy
@@ -335,26 +336,26 @@ def test_many_groups_are_locked_and_released_in_portions():
     scene.run_part(*on_keys("INCR", 2 * KEYS_AT_ONCE + 1))
     scene.order(CHECK)
     assert [len(each.groups) for each in scene.asked()] == [KEYS_AT_ONCE, KEYS_AT_ONCE, 1]
-    scene.part.end(is_settled=True)
-    assert len(scene.holder.reservations.names) == KEYS_AT_ONCE
+    scene.participant.end(is_settled=True)
+    assert len(scene.leaseholder.granter.names) == KEYS_AT_ONCE
     scene.play("tick 20")
-    assert not any(node.reservations.names for node in scene.nodes)
+    assert not any(node.granter.names for node in scene.nodes)
 
 
 def test_a_single_owner_pauses_between_the_portions(monkeypatch):
     scene = Orders()
     scene.play("a> RW.BUCKET SET 1 N 1", "tick 1000")
-    holder, paused = scene.node("a"), []
-    bucket, serving = holder.buckets.find("1"), holder.topology.serving
-    keys = [f"key{number}" for number in range(600) if holder.id in serving[bucket.slot_of(b"key%d" % number)]]
+    leaseholder, paused = scene.node("a"), []
+    bucket, serving = leaseholder.buckets.find("1"), leaseholder.topology.serving
+    keys = [f"key{number}" for number in range(600) if leaseholder.id in serving[bucket.slot_of(b"key%d" % number)]]
     scene.run_part(*[f"GET {key}" for key in keys[: KEYS_AT_ONCE + 1]], bucket="1")
-    monkeypatch.setattr(holder.slices, "later", paused.append)
+    monkeypatch.setattr(leaseholder.slices, "later", paused.append)
     assert scene.order(CHECK) is None
     scene.in_turn(paused.pop())
     assert scene.after() is Report
 
 
-def test_a_step_at_the_holder_waits_as_long_as_the_part_lives():
+def test_a_step_at_the_leaseholder_waits_as_long_as_the_part_lives():
     scene = Orders(request_timeout_ms=100)
     scene.run_part("INCR k", "INCR j")
     scene.order(CHECK, decides=True)
@@ -373,9 +374,9 @@ def promised_copy():
     return scene
 
 
-def test_a_copy_is_compared_twice_and_then_accepted_by_the_holder_first():
+def test_a_copy_is_compared_twice_and_then_accepted_by_the_leaseholder_first():
     scene = promised_copy()
-    assert scene.intents() == [False, False] and scene.part.frames()
+    assert scene.intents() == [False, False] and scene.participant.frames()
     assert not any(node.step_acceptor.pending_slots() for node in scene.nodes)
     scene.play("stall b>a StepVote")
     assert scene.order(PLACE) is None
@@ -404,16 +405,16 @@ def rows_with_the_decision(scene):
     return {len(decode_chunk(each.chunk).row_keys) for each in scene.asked(AcceptSteps)}
 
 
-def test_a_holder_that_does_not_own_the_decision_does_not_decide():
+def test_a_leaseholder_that_does_not_own_the_decision_does_not_decide():
     scene = Orders(4)
     scene.run_part("INCR k")
-    serving = scene.holder.topology.serving
+    serving = scene.leaseholder.topology.serving
     keys = (f"key{number}" for number in range(100))
-    foreign = next(key for key in keys if scene.holder.id not in serving[scene.bucket.slot_of(key.encode())])
+    foreign = next(key for key in keys if scene.leaseholder.id not in serving[scene.bucket.slot_of(key.encode())])
     assert scene.order(CHECK, foreign, decides=True) is Report and not scene.outcome.can_decide
 
 
-def test_a_holder_does_not_decide_while_the_slot_of_the_decision_moves():
+def test_a_leaseholder_does_not_decide_while_the_slot_of_the_decision_moves():
     scene = Orders(4)
     scene.copy(*map(scene.node, "abd"))
     scene.run_part("INCR k")
@@ -436,21 +437,21 @@ def test_reads_find_no_pending_rows_after_the_commit():
     assert scene.order(DECIDE) is Report and not scene.shared.pending_rows.groups
 
 
-def test_the_holder_does_not_accept_a_decision_after_a_move():
+def test_the_leaseholder_does_not_accept_a_decision_after_a_move():
     scene = prepared("INCR k")
     scene.play(f"change {SLOT}")
     assert scene.order(DECIDE) is Busy
     assert [each.is_settled for each in scene.asked(UnlockGroups)] == [True]
 
 
-def test_the_holder_does_not_send_a_decision_after_a_move():
+def test_the_leaseholder_does_not_send_a_decision_after_a_move():
     scene = prepared("INCR k")
     scene.play("disk a slow")
     assert scene.order(DECIDE) is None
     assert scene.after(f"change {SLOT}", "disk a ok") is Busy and not scene.asked(AcceptSteps)
 
 
-def test_the_holder_does_not_decide_if_another_node_has_outbid_it():
+def test_the_leaseholder_does_not_decide_if_another_node_has_outbid_it():
     scene = Orders()
     scene.run_part("INCR k")
     scene.order(CHECK, "decision", decides=True)
@@ -458,7 +459,7 @@ def test_the_holder_does_not_decide_if_another_node_has_outbid_it():
     assert scene.order(DECIDE) is UnknownOutcome and not scene.asked(AcceptSteps)
 
 
-def test_the_holder_does_not_send_a_decision_that_it_could_not_log():
+def test_the_leaseholder_does_not_send_a_decision_that_it_could_not_log():
     scene = prepared("INCR k")
     scene.play("disk a failing")
     assert scene.order(DECIDE) is WritesStopped and not scene.asked(AcceptSteps)
@@ -483,7 +484,7 @@ def test_the_voter_may_lack_changes_even_if_it_has_stored_the_last_one():
     scene = Orders()
     scene.run_part("INCR k", "INCR j")
     scene.order(CHECK)
-    scene.part.frames()[0].groups[-1].changes[0].stored_at = scene.ids["b"]
+    scene.participant.frames()[0].groups[-1].changes[0].stored_at = scene.ids["b"]
     assert scene.order(COMMIT) is Report
     assert [each.may_lack for each in scene.asked(UnlockGroups)] == [True]
 
@@ -499,7 +500,7 @@ def test_with_many_groups_the_third_owner_is_asked_for_the_decision_later(timeou
     assert scene.sent("a>c", AcceptSteps)
 
 
-def test_a_holder_that_steps_aside_releases_only_the_decision():
+def test_a_leaseholder_that_steps_aside_releases_only_the_decision():
     scene = prepared("INCR k")
     assert scene.order(STEP_ASIDE) is Report
     assert [each.names for each in scene.asked(UnlockGroups)] == [[scene.row_key(DECISION)]]

@@ -4,9 +4,9 @@ import pytest
 from tests.core.transactions.bank import FAULTS, Owned, PartlyOwned, problems
 
 from ringwise.core import node as node_module
-from ringwise.core.transactions import participant
+from ringwise.core.transactions import participants
 from ringwise.core.transactions.deciding import Decision
-from ringwise.core.transactions.part import Part
+from ringwise.core.transactions.participant import Participant
 
 
 @pytest.mark.long
@@ -37,12 +37,12 @@ PLANTED = {
     "a part aborts when its coordinator is silent": (
         "the coordinator",
         "is paused",
-        participant,
+        participants,
         "resolve",
         decides(False),
     ),
     "the coordinator decides alone": ("the coordinator", "is paused", Decision, "commit", lambda _: None),
-    "a part waits for its coordinator for ever": ("the coordinator", "dies", Part, "end", lambda *_, **__: None),
+    "a part waits for its coordinator for ever": ("the coordinator", "dies", Participant, "end", lambda *_, **__: None),
 }
 
 

@@ -513,7 +513,7 @@ def test_a_long_mirror_is_renewed_if_the_record_has_forgotten_the_writes_since(m
 
 def test_a_reader_stages_the_parts_of_a_join_that_outgrow_its_share_of_memory(monkeypatch):
     gap = Gap("mirror", memtable_bytes=1)
-    monkeypatch.setattr(long_join, "PART_MEMBERS", 10)
+    monkeypatch.setattr(long_join, "CHUNK_MEMBERS", 10)
     gap.old = added(gap.old, b"mine", NEW, b"b")
     gap.old.revisions = Revisions()
     staged = gap.count_stages()

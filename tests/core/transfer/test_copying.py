@@ -11,7 +11,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import Busy, CollectionTooLarge, QuorumNotReached, RecordDamaged, Refused, WritesStopped
 from ringwise.core.operations.large_copy import Unstaged
-from ringwise.core.peers.messages import LACKING, StagedReply, StagePart
+from ringwise.core.peers.messages import LACKING, StageChunk, StagedReply
 from ringwise.core.transfer.copying import ATTEMPTS_MAX, BUILT_AT_ONCE, SILENT_TIMEOUTS, Staged
 from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS
 
@@ -25,7 +25,7 @@ MEMBERS = building.Content(
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch):
-    monkeypatch.setattr(building, "PART_BYTES", 600)
+    monkeypatch.setattr(building, "CHUNK_BYTES", 600)
     monkeypatch.setattr(building, "RUN_BYTES", 900)
 
 
@@ -45,10 +45,10 @@ class Copier(Tapped):
         return self.outcomes.pop()
 
     def numbers(self, node):
-        return [each.message.number for each in self.of_type(StagePart, node)]
+        return [each.message.number for each in self.of_type(StageChunk, node)]
 
     def silence(self, node):
-        self.taps[StagePart] = lambda to, message: None if to is node else message
+        self.taps[StageChunk] = lambda to, message: None if to is node else message
 
 
 def test_each_owner_gets_each_part_once_and_in_order():
@@ -63,11 +63,11 @@ def test_each_owner_gets_each_part_once_and_in_order():
 def test_only_a_few_copies_are_built_at_once():
     cluster = Copier()
     for _ in range(2):
-        cluster.sent, cluster.outcomes, cluster.taps = [], [], {StagePart: dropped}
+        cluster.sent, cluster.outcomes, cluster.taps = [], [], {StageChunk: dropped}
         for _ in range(BUILT_AT_ONCE + 1):
             cluster.start_copy()
         cluster.wait(50, 10)
-        assert len({each.message.actor for each in cluster.of_type(StagePart)}) == BUILT_AT_ONCE
+        assert len({each.message.actor for each in cluster.of_type(StageChunk)}) == BUILT_AT_ONCE
         cluster.taps = {}
         cluster.until(lambda: len(cluster.outcomes) > BUILT_AT_ONCE)
         assert {each.size for each in cluster.outcomes} == {COUNT}
@@ -78,10 +78,10 @@ def test_a_silent_owner_is_asked_again_after_each_timeout_and_then_left_out():
     cluster.silence(cluster.c)
     cluster.start_copy()
     assert isinstance(cluster.outcome(), Staged)
-    times = [each.at_ms for each in cluster.of_type(StagePart, cluster.c)]
+    times = [each.at_ms for each in cluster.of_type(StageChunk, cluster.c)]
     assert [at_ms - times[0] for at_ms in times[:SILENT_TIMEOUTS]] == [TIMEOUT_MS * n for n in range(SILENT_TIMEOUTS)]
     assert set(cluster.numbers(cluster.c)) == {0} and cluster.a.peers.is_up(cluster.c.id)
-    assert cluster.of_type(StagePart, cluster.b)[1].at_ms == times[0] + SILENT_TIMEOUTS * TIMEOUT_MS
+    assert cluster.of_type(StageChunk, cluster.b)[1].at_ms == times[0] + SILENT_TIMEOUTS * TIMEOUT_MS
 
 
 def test_a_part_waits_for_room_on_the_link():
@@ -107,7 +107,7 @@ def test_an_owner_that_fails_drops_out_at_once(fault, level):
     elif fault == "dead":
         cluster.a.peers.set_dead([cluster.c.id])
     else:
-        refusal = StagedReply(cluster.of_type(StagePart)[0].message.id, LACKING)
+        refusal = StagedReply(cluster.of_type(StageChunk)[0].message.id, LACKING)
         cluster.a.receive(cluster.links[cluster.a.id, cluster.c.id], refusal)
     began_ms, outcome = cluster.now_ms, cluster.outcome()
     assert isinstance(outcome, Staged if level is QUORUM else QuorumNotReached)
@@ -130,7 +130,7 @@ def test_owners_in_another_data_centre_get_no_parts():
     node.copying.stage(node.bucket, b"k", MEMBERS, LOCAL_STRONG, outcomes.append)
     cluster.until(lambda: outcomes)
     assert outcomes[0].size == COUNT
-    assert node.topology.distant.isdisjoint(each.to.id for each in cluster.of_type(StagePart))
+    assert node.topology.distant.isdisjoint(each.to.id for each in cluster.of_type(StageChunk))
 
 
 def test_only_a_given_limit_holds_for_a_copy(monkeypatch):

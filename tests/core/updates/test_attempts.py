@@ -25,10 +25,10 @@ class Long(Step):
 
     runs: list = field(default_factory=list)
 
-    def run(self, draft):
-        self.runs.append(draft.whole())
+    def run(self, working_copy):
+        self.runs.append(working_copy.whole())
         pause()
-        return super().run(draft)
+        return super().run(working_copy)
 
 
 class Waits(Step):
@@ -36,9 +36,9 @@ class Waits(Step):
 
     page: Future = field(default_factory=Future)
 
-    def run(self, draft):
+    def run(self, working_copy):
         self.page.get()
-        return super().run(draft)
+        return super().run(working_copy)
 
 
 class BriefWaits(Waits):
@@ -46,8 +46,8 @@ class BriefWaits(Waits):
 
 
 class UsesItsGroup(WideStep):
-    def run_in(self, drafts):
-        drafts.draft(b"{k}a")
+    def run_in(self, working_copies):
+        working_copies.working_copy(b"{k}a")
         return b"+OK\r\n"
 
 
@@ -130,7 +130,7 @@ def test_the_clock_is_past_all_that_a_step_has_read(scene):
     clocks = []
 
     class NotesClock(Step):
-        def run(self, draft):
+        def run(self, working_copy):
             clocks.append(c.clock.last)
 
     start(scene, "c", NotesClock("read"), level=level_named(b"r=3,w=2"))

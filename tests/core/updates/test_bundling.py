@@ -58,7 +58,7 @@ def test_commands_that_come_one_by_one_soon_run_at_their_own_node_again():
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_each_runs_once_and_gets_its_reply_whenever_the_holder_fails(fault):
+def test_each_runs_once_and_gets_its_reply_whenever_the_leaseholder_fails(fault):
     for hops in count():
         pop_together(scene := contended())
         for _ in range(hops):

@@ -18,40 +18,40 @@ def test_a_del_with_key_events_waits_for_a_long_step():
     for line in "SET k 1", "CONFIG SET notify-keyspace-events KEA", "SUBSCRIBE __keyspace@0__:other":
         scene.command("a>", line)
         scene.command("tick", TIMEOUT_MS)
-    owner, holder = scene.node("a"), SimpleNamespace(peer=scene.ids["c"], id=0)
+    owner, leaseholder = scene.node("a"), SimpleNamespace(peer=scene.ids["c"], id=0)
     assert owner.bucket.has_events
     owner._shared.long_steps.keep_busy(SLOT)
     row_key = owner.bucket.row_key(b"k")
-    assert owner.reservations.reserve(holder, SLOT, row_key)
+    assert owner.granter.acquire(leaseholder, SLOT, row_key)
     assert scene.command("a>", "DEL k") == []
     for _ in range(6):
         assert scene.command("tick", TIMEOUT_MS // 2) == []
-        assert owner.reservations.renew(holder.peer, row_key)
-    owner.reservations.release(holder.peer, 0, row_key, b"")
+        assert owner.granter.renew(leaseholder.peer, row_key)
+    owner.granter.release(leaseholder.peer, 0, row_key, b"")
     assert scene.command("tick", 10) == ["a< 1"]
 
 
-def test_a_reservation_that_nobody_renews_lapses_in_a_busy_slot():
+def test_a_lease_that_nobody_renews_lapses_in_a_busy_slot():
     """The step that keeps the slot busy may be waiting for it."""
     scene = Scene(3, CONFIG)
     scene.command("hold", "b>a")
     scene.node("c")._shared.long_steps.keep_busy(SLOT)
     scene.command("a>", "INCR k")
     scene.command("pause", "a")
-    assert scene.node("b").reservations.names
+    assert scene.node("b").granter.names
     scene.command("tick", 1.5 * TIMEOUT_MS)
-    assert not scene.node("b").reservations.names
+    assert not scene.node("b").granter.names
 
 
-def test_an_exclusion_lasts_while_its_slot_is_busy():
+def test_a_mutex_lasts_while_its_slot_is_busy():
     """R13: the messages of the next step would otherwise pass those of a long one."""
-    scene, holders = Scene(3, CONFIG), []
+    scene, leaseholders = Scene(3, CONFIG), []
     end_busy = scene.node("c")._shared.long_steps.keep_busy(SLOT)
     for name in "ab":
         node = scene.node(name)
-        node.exclusions.enter(b"k", QUORUM, node.bucket, lambda _end, name=name: holders.append(name))
+        node.mutexes.enter(b"k", QUORUM, node.bucket, lambda _end, name=name: leaseholders.append(name))
         scene.command("tick", 3 * TIMEOUT_MS)
-    assert holders == ["a"]
+    assert leaseholders == ["a"]
     end_busy()
     scene.command("tick", 2 * TIMEOUT_MS)
-    assert holders == ["a", "b"]
+    assert leaseholders == ["a", "b"]

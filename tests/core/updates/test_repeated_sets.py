@@ -85,17 +85,19 @@ def test_no_value_is_found_twice_in_any_order_of_messages(level, up):
 
 
 @pytest.mark.found_a_bug  # seed 1640402 of --mixed
-@pytest.mark.parametrize(("holder", "other"), ["ab", "ba"])
-def test_a_set_that_a_proposed_step_has_read_is_not_written_again(holder, other):
+@pytest.mark.parametrize(("leaseholder", "other"), ["ab", "ba"])
+def test_a_set_that_a_proposed_step_has_read_is_not_written_again(leaseholder, other):
     """After each round trip of the step in turn, its node gets a SET, and the other owner a later one."""
     found = []
     for rounds in range(4):
         scene, at = Scene(3, FAST, tuple("xxy")), "RW.AT local_quorum"
-        there, back = ([("deliver", link), ("hold", link)] for link in (f"{holder}>{other}", f"{other}>{holder}"))
-        lines = [("hold", "*>*"), (f"{holder}>", f"{at} GETSET k step"), *(there + back) * rounds]
-        lines += [*there, (f"{holder}>", f"{at} SET k first"), *back, ("tick", 10)]
+        there, back = (
+            [("deliver", link), ("hold", link)] for link in (f"{leaseholder}>{other}", f"{other}>{leaseholder}")
+        )
+        lines = [("hold", "*>*"), (f"{leaseholder}>", f"{at} GETSET k step"), *(there + back) * rounds]
+        lines += [*there, (f"{leaseholder}>", f"{at} SET k first"), *back, ("tick", 10)]
         lines += [(f"{other}>", f"{at} SET k second"), *there, ("deliver",), ("tick", 100)]
-        if f"{holder}< first" in [reply for line in lines for reply in scene.command(*line)]:
+        if f"{leaseholder}< first" in [reply for line in lines for reply in scene.command(*line)]:
             found += scene.command("a>", "RW.AT all GET k")
     assert found and "a< first" not in found
 

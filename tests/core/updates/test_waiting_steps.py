@@ -16,7 +16,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Abandoned, Overloaded, RecordDamaged, Refused
 from ringwise.core.local.locked_groups import lock_name
 from ringwise.core.operations.table import READ
-from ringwise.core.peers.messages import WATCH, EndLock, GroupLock, PartRequest, Reserve, TakeLock
+from ringwise.core.peers.messages import WATCH, AcquireLease, EndLock, GroupLock, ParticipantRequest, TakeLock
 from ringwise.core.updates import updates
 
 ROW = LIVE.row_key(KEY)
@@ -56,7 +56,7 @@ def keep_back(scene):
     """A script of c lists all keys, and is in its third round (R17)."""
     for number in 0, 2:
         asked = msgpack.encode([b"*", scene.node("a").topology.epoch, number])
-        tell(scene, "a", PartRequest(number + 1, 0, WATCH, b"decision", commands=asked))
+        tell(scene, "a", ParticipantRequest(number + 1, 0, WATCH, b"decision", commands=asked))
 
 
 # -- limits
@@ -99,7 +99,7 @@ def test_a_lease_takes_a_limited_number_of_steps_and_bytes(scene, count, size, w
 
 
 def test_an_abandoned_step_leaves_the_queue_at_the_usual_deadline(scene):
-    """R22: others that wait for a holder get one more request timeout."""
+    """R22: others that wait for a leaseholder get one more request timeout."""
     play(scene, "a> INCR k", "unload a", "a> INCR k")
     heard = Heard()
     scene.node("c").update(KEY, "increment", (b"1",), QUORUM, heard, 0)
@@ -171,9 +171,11 @@ def test_a_subscription_to_events_is_confirmed_after_the_steps_that_wait(scene, 
     if is_locked:
         lock(scene)
     else:
-        tell(scene, "a", Reserve(1, epoch, {ROW: SLOT}, {}, 0))
+        tell(scene, "a", AcquireLease(1, epoch, {ROW: SLOT}, {}, 0))
     assert play(scene, "a> INCR k", "a> SUBSCRIBE __keyevent@0__:del", "tick 20") == []
-    assert tell(scene, "a", EndLock(b"decision") if is_locked else Reserve(2, epoch, {}, {ROW: b""}, 0)) == ["a< 1"]
+    assert tell(scene, "a", EndLock(b"decision") if is_locked else AcquireLease(2, epoch, {}, {ROW: b""}, 0)) == [
+        "a< 1"
+    ]
     assert play(scene, "tick 20") == ["a< [subscribe, __keyevent@0__:del, 1]"]
 
 
@@ -285,8 +287,8 @@ def test_steps_that_meet_an_unreadable_page_run_once_or_not_at_all(scene, monkey
     """S4. The first step is refused in its first run, which must not show in its reply."""
     play(scene, f"a> SADD k {members(100 if where == 'write' else 1, 60)}")
     play(scene, *["drop a>c Write"] * (where == "merge"), "a> SADD k second", "heal")
-    holder = scene.node("c")
-    holder.store.has_lost = lambda _slot, _row_key: is_repaired
+    leaseholder = scene.node("c")
+    leaseholder.store.has_lost = lambda _slot, _row_key: is_repaired
     faults = [PageUnreadable("a page cannot be read", storage_key(SLOT, ROW), False)]
     module, name = (versions, "merge") if where == "merge" else (collection_sync, "ready_to_send")
     function, passes = getattr(module, name), [None] * (where == "merge")  # the merge of the read itself
@@ -300,8 +302,8 @@ def test_steps_that_meet_an_unreadable_page_run_once_or_not_at_all(scene, monkey
 
     monkeypatch.setattr(module, name, fail_once)
     heard = Heard()
-    holder.update(KEY, "increment", (b"1",), QUORUM, heard, 0)
-    holder.update(KEY, "set_add", (LIMIT, b"third"), QUORUM, heard, 1)
+    leaseholder.update(KEY, "increment", (b"1",), QUORUM, heard, 0)
+    leaseholder.update(KEY, "set_add", (LIMIT, b"third"), QUORUM, heard, 1)
     assert (
         play(scene, "tick 20", "load c", "tick 100", "b> SISMEMBER k third") == [f"b< {is_repaired:d}"] and not faults
     )

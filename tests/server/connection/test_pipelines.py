@@ -39,7 +39,7 @@ def holds(monkeypatch):
 
 @pytest.mark.parametrize("kind", ["plain", "grouped"])
 @pytest.mark.parametrize("line", ["INCR k", "RPUSH {k}a v", f"EVALSHA {sha1(COUNTING.encode()).hexdigest()} 1 k"])
-def test_pipelines_through_all_nodes_take_few_reservations(holds, kind, line):
+def test_pipelines_through_all_nodes_take_few_leases(holds, kind, line):
     cluster = Grouped(kind)
     cluster.ask(f"SCRIPT LOAD {quote(COUNTING)}")
     replies = [wait() for wait in [begin(cluster, node, [line] * 100) for node in cluster.nodes]]

@@ -13,7 +13,7 @@ from ringwise.core.errors import QuorumNotReached
 from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
 from ringwise.core.transactions.coordinator import Attempt
-from ringwise.core.transactions.voting import PartVoting
+from ringwise.core.transactions.voting import ParticipantVoting
 from ringwise.server.execute import used_groups
 from ringwise.server.execute.plan import PlanView
 
@@ -56,7 +56,7 @@ def watched_transfers(rng, times):
 def is_clean(cluster):
     cluster.run()
     return not any(
-        node.part_requests.open or node.participant.leases or node.step_acceptor.pending_slots()
+        node.participant_requests.open or node.participants.leases or node.step_acceptor.pending_slots()
         for node in cluster.nodes
     )
 
@@ -154,7 +154,7 @@ def test_what_a_script_draws_is_what_it_stores():
 def test_of_two_scripts_that_each_read_what_the_other_writes_only_one_goes_ahead(count, is_checked, monkeypatch):
     if not is_checked:
         monkeypatch.setattr(
-            PartVoting, "prepare", lambda voting, locked, _, go=PartVoting.prepare: go(voting, locked, [])
+            ParticipantVoting, "prepare", lambda voting, locked, _, go=ParticipantVoting.prepare: go(voting, locked, [])
         )
     cluster, source = Racing(count), "return redis.call('EXISTS', KEYS[2]) == 0 and redis.call('INCR', KEYS[1]) or 0"
     races = (

@@ -143,7 +143,7 @@ def test_watch_guards_several_keys(cluster):
     assert cluster.ask(f"MGET {PAIR}") == ["0", "16"] and None in [each.reply for each in history]
 
 
-def test_a_plain_set_reserves_its_group_in_a_grouped_bucket():
+def test_a_plain_set_leases_its_group_in_a_grouped_bucket():
     cluster = Grouped("grouped")
     cluster.ask("SET a 0")
     _, pairs = cluster.racing(["SET a 0", "MULTI; INCR a; GET a; EXEC"] * 4, 4)

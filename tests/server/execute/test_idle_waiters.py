@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.core.peers.messages import Awaiting, Reserve, Wake
+from ringwise.core.peers.messages import AcquireLease, Awaiting, Wake
 from ringwise.core.updates.awaited_keys import FORGET_MS, TELL_MS
 
 
@@ -47,7 +47,7 @@ def test_idle_clients_cause_no_step_and_no_line_is_told(line):
 
     filter_messages(cluster, count)
     rest(cluster, FORGET_MS + TELL_MS)
-    assert seen[Reserve] == seen[Awaiting] == seen[Wake] == 0
+    assert seen[AcquireLease] == seen[Awaiting] == seen[Wake] == 0
     began_ms = cluster.now_ms
     cluster.client()("; ".join(f"RPUSH {line.format(at).split()[1]} x" for at in range(12)))
     cluster.until(lambda: not cluster.busy)

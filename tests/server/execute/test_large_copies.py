@@ -22,14 +22,14 @@ from ringwise.core.data.record import order
 from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.fibers import Cancelled, wait
-from ringwise.core.leases.exclusion import Exclusions
+from ringwise.core.leases.mutex import Mutexes
 from ringwise.core.operations.copy_sources import source_in
 from ringwise.core.operations.large_copy import NOT_STAGED, content_of
 from ringwise.core.transactions import orders
 from ringwise.core.transactions.coordinator import Attempt
-from ringwise.core.transactions.holders import Holders
-from ringwise.core.transactions.part import Part
+from ringwise.core.transactions.leaseholders import Leaseholders
 from ringwise.core.transactions.participant import Participant
+from ringwise.core.transactions.participants import Participants
 from ringwise.core.transfer import copying
 from ringwise.core.transfer.tree_transfer import Transfer
 from ringwise.server.commands.collections import combined
@@ -70,7 +70,7 @@ def small_parts(monkeypatch):
     with small_trees(200), monkeypatch.context() as patch:
         patch.setattr(tree, "CHILDREN_MAX", 8)
         patch.setattr(collection_sync, "SENT_WHOLE_MAX", 2_000)
-        patch.setattr(building, "PART_BYTES", 1_500)
+        patch.setattr(building, "CHUNK_BYTES", 1_500)
         patch.setattr(building, "RUN_BYTES", 3_000)
         patch.setattr(large_copies, "FROM_BYTES", 1_000)
         patch.setattr(copy_commands, "RECORD_BYTES_MAX", 1_000)
@@ -102,7 +102,7 @@ class Copies(Grouped):
 
     def begin_copy(self, line, node=None):
         """The copy stops behind its first part. Returns a function that lets it end, and returns its reply."""
-        held, begun, build = [], set(), copying._Copy._build_part
+        held, begun, build = [], set(), copying._Copy._build_chunk
 
         def build_first(copy, parts):
             if copy in begun:
@@ -111,7 +111,7 @@ class Copies(Grouped):
             return build(copy, parts)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(copying._Copy, "_build_part", build_first)
+            patch.setattr(copying._Copy, "_build_chunk", build_first)
             client = self.client(node).start(says(self.line(line)))
             self.until(lambda: held)
 
@@ -216,8 +216,8 @@ def test_the_old_target_serves_during_a_copy_that_outlasts_all_deadlines(kind):
 
 
 @pytest.mark.parametrize("kind", ["plain", "tagged"])
-def test_one_of_two_renames_finds_the_source_without_an_exclusion(kind, monkeypatch):
-    monkeypatch.setattr(Exclusions, "enter", lambda *_: pytest.fail("an exclusion"))
+def test_one_of_two_renames_finds_the_source_without_a_mutex(kind, monkeypatch):
+    monkeypatch.setattr(Mutexes, "enter", lambda *_: pytest.fail("a mutex"))
     cluster = Copies(kind)
     cluster.ask(BOARD)
     history = cluster.race([says(cluster.line(each)) for each in ("RENAME $a $b", "RENAME $a c")])
@@ -261,7 +261,7 @@ def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut,
             )
         patch.setattr(Attempt, "_decide", die)
         if cut == "amid the placement":
-            patch.setattr(Part, "_store", Mock(side_effect=UnknownOutcome(2, 1)))
+            patch.setattr(Participant, "_store", Mock(side_effect=UnknownOutcome(2, 1)))
         cluster.client().start(says("RENAME a b"))
         cluster.until(lambda: ended)
     for node in cluster.nodes if are_bodies_lost else ():
@@ -270,16 +270,16 @@ def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut,
 
 
 def test_a_rename_whose_last_request_is_lost_begins_again(monkeypatch):
-    cluster, take, lost = Copies("plain"), Participant.take_order, []
+    cluster, take, lost = Copies("plain"), Participants.take_order, []
 
-    def take_all_but_one(participant, link, request):
+    def take_all_but_one(participants, link, request):
         if orders.decode_order(request.commands).kind != orders.PLACE or lost:
-            take(participant, link, request)
+            take(participants, link, request)
         else:
             lost.append(request)
 
-    monkeypatch.setattr(Participant, "take_order", take_all_but_one)
-    monkeypatch.setattr(Holders, "_choose", lambda own, slot: own._peers.up(own._topology.serving[slot])[0])
+    monkeypatch.setattr(Participants, "take_order", take_all_but_one)
+    monkeypatch.setattr(Leaseholders, "_choose", lambda own, slot: own._peers.up(own._topology.serving[slot])[0])
     assert cluster.ask(f"{BOARD};RENAME a b") == "OK" and lost
     assert (cluster.ask("ZCARD a"), cluster.ask("ZCARD b")) == (0, COUNT)
 
@@ -409,7 +409,9 @@ def test_a_copy_that_cannot_be_amended_is_built_anew(reason, monkeypatch):
 
 def test_the_parts_of_a_node_of_the_release_before_are_taken(monkeypatch):
     """They do not say where their leaves end."""
-    monkeypatch.setattr(building.Part, "of", lambda tree, leaves: building.Part(tree, *building.columns_in(leaves)))
+    monkeypatch.setattr(
+        building.Participant, "of", lambda tree, leaves: building.Participant(tree, *building.columns_in(leaves))
+    )
     cluster = Copies("plain", 3)
     expected = cluster.ask(f"{BOARD};ZRANGE a 0 -1")
     assert cluster.ask("RENAME a b;ZRANGE b 0 -1") == expected
@@ -441,7 +443,7 @@ def test_a_group_of_an_amended_stream_delivers_an_entry_that_has_appeared_below_
     first, other = concurrent_records(TYPES["stream"][0], "XADD $a 0-5 f late")
     actor, further, body = bytes(16), b"\1" * 16, building.Growing.empty("\0x")
     for part in building.build(content := content_of("\0x", first, 0), actor, 1, 10**6):
-        body = body.with_part(actor, part)
+        body = body.with_chunk(actor, part)
     for amendment in amending.amend(content.source, body.vector, source_in("\0x", merge(first, other), 0), further, 1):
         body = amending.amended(body, further, amendment)
     stream = stream_in(body.body(), 0)

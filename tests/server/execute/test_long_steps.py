@@ -76,7 +76,7 @@ def test_a_long_step_keeps_its_group_and_others_wait_for_it(kind, is_forwarded):
     assert exchange.reply == [*range(1, 251)] and exchange.ended - exchange.began > 2_000
     assert sorted(each.reply for each in cluster.finish(waiting)) == [*range(251, 256)]
     assert [each.reply for each in cluster.finish(deleting)] == [0] * 5
-    assert not any(node.reservations.ended_early or node.peers.late for node in cluster.nodes)
+    assert not any(node.granter.ended_early or node.peers.late for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("is_within_limits", [True, False])

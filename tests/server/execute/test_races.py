@@ -15,8 +15,8 @@ from tests.server.racing import Racing, says
 from tests.server.serial_order import CLIENTS, Race
 
 from ringwise.core.data.collections.indexed_collection import as_indexed
-from ringwise.core.leases.granter import Reservations
-from ringwise.core.leases.holder import Leases
+from ringwise.core.leases.acquirer import Leases
+from ringwise.core.leases.granter import Granter
 from ringwise.core.updates.attempt import Attempt
 from ringwise.server.access.rights import OF_ADMIN
 from ringwise.server.commands.table import TABLE
@@ -29,7 +29,7 @@ long = partial(pytest.param, marks=pytest.mark.long)
 
 def faults(cluster, cases, tag=""):
     def lapses():
-        return sum(node.reservations.ended_early for node in cluster.nodes)
+        return sum(node.granter.ended_early for node in cluster.nodes)
 
     for case in cases:
         before = lapses()
@@ -120,7 +120,7 @@ def test_one_of_many_renames_finds_the_source(nodes):
     history = cluster.race(says(f"RENAME job worker{number}") for number in range(300))
     assert Counter(each.reply for each in history) == {"OK": 1, "-ERR no such key": 299}
     assert cluster.client()("DBSIZE") == 1
-    assert not any(node.exclusions.queues for node in cluster.nodes)
+    assert not any(node.mutexes.queues for node in cluster.nodes)
 
 
 def over_http(cluster, method, query="", headers=(), count=CLIENTS):
@@ -171,9 +171,9 @@ def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update(update, r
     cluster = Racing()
     first, second, late = sorted(cluster.nodes, key=lambda each: each.id)
     cluster.client(second)(f"RW.AT all {update} x")
-    cluster.until(lambda: not first.reservations.names)
+    cluster.until(lambda: not first.granter.names)
     client = cluster.client(late).start(says(f"{update} late"))
-    cluster.until(lambda: first.reservations.names)
+    cluster.until(lambda: first.granter.names)
     cluster.frozen.add(late.id)
     wall_ms, now_ms = cluster.wall_ms, cluster.now_ms
     assert isinstance(cluster.client(second)(f"RW.AT strong {update} y"), int)
@@ -196,7 +196,7 @@ def _release_before_the_write(self, *records, merge=Attempt._merge):
     keys = self._means.keys
     keys.leases.release(self._lease)
     keys.leases.seal()
-    keys.reservations._tell_all()
+    keys.granter._tell_all()
     merge(self, *records)
 
 
@@ -206,12 +206,12 @@ def _own_first(self, number, *_):
 
 
 PLANTED = {
-    "an owner grants a key that is held": (Reservations, "reserve", lambda *_: True),
+    "an owner grants a key that is held": (Granter, "acquire", lambda *_: True),
     "a minority is enough": (Leases, "_choose", lambda self, *_: ([self._me], False, True, False)),
     "owners are asked in any order": (Leases, "_choose", _own_first),
-    "checksums always agree": (Reservations, "checksum", lambda *_: b"the same"),
+    "checksums always agree": (Granter, "checksum", lambda *_: b"the same"),
     "the release comes before the write": (Attempt, "_merge", _release_before_the_write),
-    "there is no release": (Reservations, "release", lambda *_: None),
+    "there is no release": (Granter, "release", lambda *_: None),
 }
 
 

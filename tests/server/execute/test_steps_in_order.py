@@ -196,7 +196,7 @@ def test_messages_of_steps_across_groups_arrive_in_the_order_of_all_steps(seed):
     assert [each for each in history if str(each.reply).startswith("-")] == []
     cluster.until(lambda: all(len(each) >= 50 for each in subscribers))
     assert subscribers == [[*map(str, range(1, 51))]] * 3
-    cluster.until(lambda: not any(node.exclusions.queues for node in cluster.nodes))
+    cluster.until(lambda: not any(node.mutexes.queues for node in cluster.nodes))
 
 
 @pytest.mark.parametrize(
@@ -229,13 +229,13 @@ def test_no_step_overtakes_a_message_of_a_step_across_groups_that_is_on_its_way(
     assert subscriber == ["1", "2"]
 
 
-def test_a_step_on_many_groups_publishes_once_and_a_refused_one_keeps_no_exclusion():
+def test_a_step_on_many_groups_publishes_once_and_a_refused_one_keeps_no_mutex():
     cluster = Grouped("tagged", 3)
     subscriber, ask = Subscriber(cluster, cluster.nodes[0]), cluster.client()
     text = "for n = 1, 150 do redis.call('incr', 'key' .. n) end redis.call('publish', 'news', ARGV[1])"
     line = script(text + " redis.call('setrange', KEYS[1], ARGV[1], 'x')", "k")
     assert ask(f"{line} 1") is None and "changed nothing" in ask(f"{line} 99999999")
-    cluster.until(lambda: subscriber and not any(node.exclusions.queues for node in cluster.nodes))
+    cluster.until(lambda: subscriber and not any(node.mutexes.queues for node in cluster.nodes))
     assert (subscriber, ask("GET key150")) == (["1"], "1")
 
 
@@ -267,18 +267,18 @@ def test_a_subscriber_on_a_hung_node_holds_up_only_steps_that_publish_and_not_fo
     assert [ask(script(COUNTS, "k")) for _ in range(3)] == [3, 4, 5]
     assert cluster.now_ms - began_ms < 1_500
     cluster.frozen.clear()
-    cluster.until(lambda: len(subscriber) == 4 and not any(node.exclusions.queues for node in cluster.nodes))
+    cluster.until(lambda: len(subscriber) == 4 and not any(node.mutexes.queues for node in cluster.nodes))
     assert subscriber == list("1345")
 
 
 @pytest.mark.usefixtures("no_steps_across_groups")
-def test_a_step_that_fails_ends_its_exclusion():
+def test_a_step_that_fails_ends_its_mutex():
     cluster = Grouped("tagged", 3)
     ask = cluster.client()
     outside = script("return redis.call('get', 'other')", "k")
     assert ask(f"WATCH k; MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
     assert ask(f"MULTI; {outside}; PUBLISH news x; EXEC")[1] == 0
-    cluster.until(lambda: not any(node.exclusions.queues for node in cluster.nodes))
+    cluster.until(lambda: not any(node.mutexes.queues for node in cluster.nodes))
 
 
 @pytest.mark.parametrize(
@@ -292,7 +292,7 @@ def test_a_plain_command_with_a_message_goes_on_to_another_owner_if_the_first_ha
     cluster.frozen.add(cluster.owners[0].id)
     assert ask(f"MULTI; {line}; PUBLISH news x; EXEC") == [reply, 1]
     cluster.frozen.clear()
-    cluster.until(lambda: subscriber and not any(node.exclusions.queues for node in cluster.nodes))
+    cluster.until(lambda: subscriber and not any(node.mutexes.queues for node in cluster.nodes))
     assert (ask("GET k"), subscriber) == (value, ["x"])
 
 

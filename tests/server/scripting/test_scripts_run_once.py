@@ -11,7 +11,7 @@ from tests.server.differential import redis as redis
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.peers import scripts
-from ringwise.core.transactions import part
+from ringwise.core.transactions import participant
 from ringwise.server.execute import used_groups
 from ringwise.server.scripting.calls import ScriptCalls
 
@@ -108,7 +108,7 @@ def test_equal_sets_give_different_random_members():
 
 
 def test_large_values_stay_at_their_owners(monkeypatch):
-    monkeypatch.setattr(part, "FETCHED_BYTES_MAX", 1_000)
+    monkeypatch.setattr(participant, "FETCHED_BYTES_MAX", 1_000)
     ask, fetched, keys = Racing(7).client(), [], [f"k{number}" for number in range(50)]
     monkeypatch.setattr(used_groups, "indexed_if_large", lambda record: fetched.append(record) or record)
     ask(";".join(f"SET {key} {'v' * 500}" for key in keys))

@@ -11,7 +11,7 @@ from ringwise.core.data.keys import BucketIncarnation, first_incarnation, is_pag
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.journal import Journal
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.turn_end import TurnEnd
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
@@ -68,9 +68,11 @@ class PagedStore:
         return with_trees(state, results.pop())
 
     def apply(self, operation, *arguments):
-        draft = Draft(self.find(), self.wall_ms, self.wall_ms, self.dots, Stopped(0, stamp_at(self.wall_ms)), BUCKET)
-        result = operation(draft, *arguments)
-        self.put(draft.record)
+        working_copy = WorkingCopy(
+            self.find(), self.wall_ms, self.wall_ms, self.dots, Stopped(0, stamp_at(self.wall_ms)), BUCKET
+        )
+        result = operation(working_copy, *arguments)
+        self.put(working_copy.record)
         return result
 
     def work(self, rounds):

@@ -29,13 +29,13 @@ class Commands(PagedStore):
         self._node = FakeNode()
         self._node.bucket.has_pages = True
 
-    def on(self, draft, lines):
+    def on(self, working_copy, lines):
         """The reply to the last one."""
         node, replies = self._node, []
 
         def work():
             for line in (each.encode().split() for each in lines):
-                view = KeyView(node, line, 2, node.bucket, draft.wall_ms, draft.now_ms, {}, draft)
+                view = KeyView(node, line, 2, node.bucket, working_copy.wall_ms, working_copy.now_ms, {}, working_copy)
                 replies.append(reply_to(view, function_of(TABLE, line)))
 
         in_slices(work)

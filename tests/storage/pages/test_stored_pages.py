@@ -14,7 +14,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection,
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
-from ringwise.core.data.merging.long_join import parts_of_join
+from ringwise.core.data.merging.long_join import chunks_of_join
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
@@ -280,7 +280,7 @@ def test_a_join_that_ends_many_members_and_leaves_many_is_staged_part_by_part(pa
         paged.flush()
         paged.crash()
         state, staged = tombstone, 0
-        for part in parts_of_join(tombstone, paged.find()):
+        for part in chunks_of_join(tombstone, paged.find()):
             state, staged = paged.staged(part(state)), staged + 1
         paged.put(state)
         paged.crash()

@@ -18,7 +18,8 @@ class Format(IntEnum):
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
-    MARKS = 16  # 0.8.0: a directory has disk marks, which a node of an older release would not keep up to date (T9)
+    # 0.8.0: a directory has disk marks, which a node of an older release would not keep up to date (T9)
+    DISK_MARKS = 16
     KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, which `ringwise undo` brings back (S13)
     ABANDONED_WRITES = 17  # 0.9.0: a node tells an owner for which forwarded operations it still waits (R22)
     AMENDED_COPIES = 17  # 0.9.0: owners amend a large copy whose source has changed, and do not take it anew (V11)

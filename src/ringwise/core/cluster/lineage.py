@@ -1,12 +1,13 @@
 """The history of a data directory, and the test that tells it from a copy (T9).
 
-A member writes a *mark* to its disk every few seconds, and then tells it to its peers. A directory that lacks a mark which a peer
-has stored is not that member. The idea is that of Active Directory's detection of USN rollback, and of PostgreSQL's timelines.
+A member writes a *disk mark* to its disk every few seconds, and then tells it to its peers. A directory that lacks a disk
+mark which a peer has stored is not that member. The idea is that of Active Directory's detection of USN rollback, and of
+PostgreSQL's timelines.
 
     the member    run a: 1 ─ 2 ─ 3 ─ 4    run b: 5 ─ 6      Peers have stored (b, 6).
     a copy        run a: 1 ─ 2            run c: 3 ─ … ─ 9  It lacks (b, 6), however far it counts.
 
-The counter goes on from run to run. So a mark that is older than all runs which a directory remembers is known to be so.
+The counter goes on from run to run. So a disk mark that is older than all runs which a directory remembers is known to be so.
 """
 
 from __future__ import annotations
@@ -23,31 +24,31 @@ RUN_BYTES = 8
 RUNS_MAX = 1_024  # A directory remembers so many runs, in about 14 KB.
 
 
-class Mark(msgspec.Struct, array_like=True, frozen=True):
+class DiskMark(msgspec.Struct, array_like=True, frozen=True):
     run: bytes  # It is random.
     counter: int
 
 
-NO_MARK = Mark(b"", 0)
+NO_DISK_MARK = DiskMark(b"", 0)
 
 
 class Lineage(msgspec.Struct, array_like=True, frozen=True):
     """What a directory stores about its own history, and about those of the other members."""
 
-    runs: tuple[Mark, ...] = ()  # It has the last mark of each run, with the oldest first.
+    runs: tuple[DiskMark, ...] = ()  # It has the last disk mark of each run, with the oldest first.
     forgotten: int = 0  # The runs up to this counter were dropped.
-    known: dict[NodeId, Mark] = {}  # It has the last mark that each other member has told.
+    known: dict[NodeId, DiskMark] = {}  # It has the last disk mark that each other member has told.
 
     @property
-    def last(self) -> Mark:
-        return self.runs[-1] if self.runs else NO_MARK
+    def last(self) -> DiskMark:
+        return self.runs[-1] if self.runs else NO_DISK_MARK
 
-    def contains(self, mark: Mark) -> bool:
+    def contains(self, disk_mark: DiskMark) -> bool:
         """Returns whether the disk mark is part of this directory's history. A disk mark older than all remembered runs
         counts as part.
         """
-        return mark.counter <= self.forgotten or any(
-            last.run == mark.run and mark.counter <= last.counter for last in self.runs
+        return disk_mark.counter <= self.forgotten or any(
+            last.run == disk_mark.run and disk_mark.counter <= last.counter for last in self.runs
         )
 
     def accepts(self, member: NodeId, lineage: Lineage) -> bool:
@@ -56,19 +57,19 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
 
         False means that `lineage` belongs to an outdated copy of the member's directory.
         """
-        return lineage.contains(self.known.get(member, NO_MARK))
+        return lineage.contains(self.known.get(member, NO_DISK_MARK))
 
-    def marked(self, run: bytes) -> Self:
+    def with_disk_mark(self, run: bytes) -> Self:
         """Returns the lineage with the next disk mark added, for the process run with the id `run`. Only the last RUNS_MAX
         runs are kept.
         """
         earlier = self.runs[:-1] if self.last.run == run else self.runs
-        runs = (*earlier, Mark(run, self.last.counter + 1))
+        runs = (*earlier, DiskMark(run, self.last.counter + 1))
         if len(runs) > RUNS_MAX:
             return msgspec.structs.replace(self, runs=runs[1:], forgotten=runs[0].counter)
         return msgspec.structs.replace(self, runs=runs)
 
-    def knowing(self, known: dict[NodeId, Mark]) -> Self:
+    def knowing(self, known: dict[NodeId, DiskMark]) -> Self:
         return msgspec.structs.replace(self, known=known)
 
 
@@ -81,7 +82,7 @@ class Copy:
 
 
 class Outdated(Copy):
-    """The directory lacks marks of its member, and the node that knows them has no link to that member."""
+    """The directory lacks disk marks of its member, and the node that knows them has no link to that member."""
 
     def __str__(self) -> str:
         return f"the directory of {self.name} is an outdated copy"
@@ -95,7 +96,7 @@ class Duplicate(Copy):
 
 
 class Forked(Copy):
-    """Each of the two directories lacks marks that the other knows. So they belong to two copies of one cluster."""
+    """Each of the two directories lacks disk marks that the other knows. So they belong to two copies of one cluster."""
 
     def __str__(self) -> str:
         return f"{self.name} belongs to another copy of this cluster"
@@ -109,7 +110,7 @@ class Undecided(Copy):
 
 
 class Overtaken(Undecided):
-    """The Hello lacks a mark that its sender may have made since, and told over another link. A later Hello decides it."""
+    """The Hello lacks a disk mark that its sender may have made since, and told over another link. A later Hello decides it."""
 
     def __str__(self) -> str:
         return f"a mark of {self.name} has overtaken its Hello"

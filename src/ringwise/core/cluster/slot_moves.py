@@ -195,11 +195,11 @@ def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
     ]
     following = _without_members(structs.replace(document, members=members), removed, shares=True)
     heirs = cycle(each.id for each in members if each.id not in gone)
-    draft = _Draft(following, following.epoch)
+    builder = _TableBuilder(following, following.epoch)
     # A slot without a copy begins empty, on one survivor. The plan gives it more owners.
-    draft.change(lambda route: Route(((next(heirs),),)) if gone.issuperset(route.lists[0]) else route)
+    builder.change(lambda route: Route(((next(heirs),),)) if gone.issuperset(route.lists[0]) else route)
     buckets = [_within(following, each) for each in document.buckets]
-    return structs.replace(following, table=draft.table(members), buckets=buckets)
+    return structs.replace(following, table=builder.table(members), buckets=buckets)
 
 
 def _within(document: Document, rules: BucketRules) -> BucketRules:
@@ -230,17 +230,17 @@ def _without_members(
     # A member that was leaving is not to come back.
     ended = (Former(each.id, each.name, document.epoch + 1, how if each.weight else REMOVED) for each in removed)
     former = [*document.former, *ended]
-    draft = _Draft(document)
+    builder = _TableBuilder(document)
     for member in removed:
-        draft.cancel(member.id, is_removed=True)
-        draft.touch(member.id)
+        builder.cancel(member.id, is_removed=True)
+        builder.touch(member.id)
     gone = {each.id for each in former}
     left = [each for each in members if each.id not in gone]
     survivors = set(document.survivors)
     ends_datacenter = not {each.dc for each in removed} <= {each.dc for each in left}
     # While N changes, the next plan may give their places to nobody. `abort` can turn a growing N into a falling one.
     if shares or document.waits_for_survivors or ends_datacenter or document.settled_copies:
-        survivors.update(draft.owners_beside(ids))
+        survivors.update(builder.owners_beside(ids))
     return change_members(
         document,
         members,
@@ -249,7 +249,7 @@ def _without_members(
         lost=[each for each in document.lost if each not in ids],
         bootstrapping=[each for each in document.bootstrapping if each not in ids],
         survivors=[each.id for each in left if each.id in survivors],
-        table=draft.table(members),
+        table=builder.table(members),
     )
 
 
@@ -310,10 +310,10 @@ def declare_all_lost(document: Document, members: Sequence[Member]) -> Document 
     check_no_bootstrap(document, ids)
     if not document.table.routes:
         return document.successor(lost=lost)
-    draft = _Draft(document)
+    builder = _TableBuilder(document)
     for node in ids:
-        draft.cancel(node)
-    return document.successor(lost=lost, table=draft.table(document.members), unplanned=True)
+        builder.cancel(node)
+    return document.successor(lost=lost, table=builder.table(document.members), unplanned=True)
 
 
 def keep_place(document: Document, node: NodeId) -> Document:
@@ -337,9 +337,9 @@ def abort(document: Document, down: Container[NodeId] = ()) -> Document:
         for rules in document.buckets
     ]
     _check_copies(document, members, buckets)
-    draft = _Draft(document)
-    draft.cancel()
-    following = change_members(document, members, table=draft.table(members), buckets=buckets)
+    builder = _TableBuilder(document)
+    builder.cancel()
+    following = change_members(document, members, table=builder.table(members), buckets=buckets)
     removed = [each for each in members if each.id in down and each.id in document.empty_joiners]
     if removed:
         return _without_members(structs.replace(following, epoch=document.epoch), removed)
@@ -357,9 +357,9 @@ def is_to_plan(document: Document) -> bool:
 
 def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document:
     """Returns the next topology document, with the planned moves that lead each slot to its list in `owners`."""
-    draft = _Draft(document)
-    draft.plan(owners)
-    planned = draft.document(unplanned=False, survivors=[])
+    builder = _TableBuilder(document)
+    builder.plan(owners)
+    planned = builder.document(unplanned=False, survivors=[])
     return structs.replace(planned, planned_moves=planned.moves_left())
 
 
@@ -379,8 +379,8 @@ def start_copying(document: Document, *nodes: NodeId) -> Document | None:
 
     Returns None if none of them can begin, because it has no planned slots or has not finished its previous batch.
     """
-    draft = _Draft(document)
-    return draft.document() if draft.start(nodes) else None
+    builder = _TableBuilder(document)
+    return builder.document() if builder.start(nodes) else None
 
 
 def end_copying(document: Document, *nodes: NodeId) -> Document | None:
@@ -438,11 +438,11 @@ def _ended(is_meant: Callable[[Sequence[PreferenceList]], bool], route: Route) -
 
 
 def _next_step(document: Document, change: Callable[[Route], Route], *starts: NodeId) -> Document | None:
-    draft = _Draft(document)
-    if not draft.change(change):
+    builder = _TableBuilder(document)
+    if not builder.change(change):
         return None
-    draft.start(starts)
-    return draft.document()
+    builder.start(starts)
+    return builder.document()
 
 
 def depart(document: Document, node: NodeId) -> Document | None:
@@ -450,10 +450,10 @@ def depart(document: Document, node: NodeId) -> Document | None:
 
     The member proposes this itself. Returns None while it owns a slot, or any moves are pending or still to be planned.
     """
-    draft = _Draft(document)
-    if draft.has_moves or document.unplanned or draft.owns(node):
+    builder = _TableBuilder(document)
+    if builder.has_moves or document.unplanned or builder.owns(node):
         return None
-    return draft.document(departed=node)
+    return builder.document(departed=node)
 
 
 def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Machine]) -> list[PreferenceList]:
@@ -482,7 +482,7 @@ def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[Nod
     return [*lists[:-1], planned]
 
 
-class _Draft:
+class _TableBuilder:
     """A working copy of a topology document's table of owners, from which the next document is made.
 
     Slots with the same number share a route: their current and future owners. So most changes look at a few hundred routes,

@@ -1,4 +1,4 @@
-"""An owner answers the prepares and accepts of the holders of a group (R12). The holder's part is in agreement.py.
+"""An owner answers the prepares and accepts of the leaseholders of a group (R12). The leaseholder's part is in agreement.py.
 
 Invariant: a vote is told when the log has it, and in sync mode `batch` when the disk has it (S3). So it is in every mode but
 `off` for a linearizable step (R7).
@@ -14,12 +14,12 @@ from itertools import compress, islice, takewhile
 from msgspec import Struct, structs
 
 from ringwise.core import turn_end
-from ringwise.core.consensus.vote_table import LOCAL_LANE, GroupVotes, VoteTable, marked_in
+from ringwise.core.consensus.vote_table import LOCAL_LANE, GroupVotes, VoteTable, flagged_in
 from ringwise.core.data import record as records
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_set_aside
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk
@@ -56,13 +56,13 @@ class _AfterLog(Struct):
 
 
 class StepAcceptor(VoteTable):
-    """Votes for the holders on this node and on others."""
+    """Votes for the leaseholders on this node and on others."""
 
-    def __init__(self, shared: SharedState, reservations: Reservations, replica: Replica) -> None:
-        super().__init__(shared, reservations)
+    def __init__(self, shared: SharedState, granter: Granter, replica: Replica) -> None:
+        super().__init__(shared, granter)
         self._replica = replica
         self.waiting: deque[_AfterLog] = deque()
-        reservations.votes = self
+        granter.votes = self
         self._turn.on(turn_end.VOTES, self.note_logged)
 
     def receive(self, link: Link, message: PrepareStep | AcceptStep) -> None:
@@ -92,15 +92,13 @@ class StepAcceptor(VoteTable):
             if message.changes and not message.is_chosen:
                 decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
             vote = self.vote(link.peer, message)
-            if self.reservations.with_sets and message.changes and not vote.refused:
+            if self.granter.with_sets and message.changes and not vote.refused:
                 vote = self._with_passed_sets(vote, decode_chunk(message.changes))
             if message.is_chosen and not (vote.refused or vote.passed):
                 kind = SyncedWrite if message.is_synced else Write
                 self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.changes))
         if message.keeps:
-            self.reservations.when_wanted(
-                link.peer, message.slot, message.name, partial(self._want, link, message.name)
-            )
+            self.granter.when_wanted(link.peer, message.slot, message.name, partial(self._want, link, message.name))
         return vote
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
@@ -117,7 +115,7 @@ class StepAcceptor(VoteTable):
             receipts = dict(zip(message.with_receipts, rows, strict=True)) if message.with_receipts else {}
             for at, (name, ballot, row) in enumerate(steps):
                 self.accept_row(name, ballot, epoch, row, message.is_synced, receipts.get(at))
-            vote = self._with_passed_sets(vote, chunk) if self.reservations.with_sets else vote
+            vote = self._with_passed_sets(vote, chunk) if self.granter.with_sets else vote
         if not (vote.refused or vote.passed):
             kind = SyncedWrite if message.is_synced else Write
             self._replica.write(link, kind(message.id, epoch, message.stamp, message.chunk))
@@ -137,22 +135,22 @@ class StepAcceptor(VoteTable):
             self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
-        """R11: adds the SETs that the changes may hide. The holder has to know of them before any owner stores a change."""
+        """R11: adds the SETs that the changes may hide. The leaseholder has to know of them before any owner stores a change."""
         rows = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True)
         passed = []
         room = self._config.frame_bytes_max
-        for slot, row_key, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.row_keys)):
+        for slot, row_key, base in compress(rows, map(self.granter.with_sets.__contains__, chunk.row_keys)):
             if room > 0 and (self._store.find(slot, row_key) or b"")[records.CHECKSUM] != base[records.CHECKSUM]:
-                passed.append((row_key, record := records.encoded(self.reservations.overlapping_set(row_key))))
+                passed.append((row_key, record := records.encoded(self.granter.overlapping_set(row_key))))
                 room -= len(record)
         return structs.replace(vote, passed=tuple(passed))
 
-    def _vote_on_all(self, holder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
+    def _vote_on_all(self, leaseholder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
         # All are of one incarnation, so the slot that has moved last stands for the others.
         latest = self._topology.moved_last(chunk.slots, message.epoch)
-        if refusal := self.refusal(holder, message.epoch, message.names[0], latest):
+        if refusal := self.refusal(leaseholder, message.epoch, message.names[0], latest):
             return StepVote(message.id, refusal)
         for name, ballot, slot, row_key in zip(
             message.names, message.ballots, chunk.slots, chunk.row_keys, strict=False
@@ -164,24 +162,25 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id)
 
     def _would_hide(self, slot: int, row_keys: Iterable[bytes]) -> bool:
-        """V10: whether the mark may replace a plain SET that the holder has not compared. It may still reach a majority."""
+        """V10: whether the linearizable flag may replace a plain SET that the leaseholder has not compared. It may still
+        reach a majority."""
         return any((record := self._store.find(slot, row_key)) is None or is_set_aside(record) for row_key in row_keys)
 
     def _want(self, link: Link, name: bytes) -> None:
         self._peers.post(link, encode(Wanted(name)))
 
-    def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
+    def vote(self, leaseholder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
         """It counts only after `tell`."""
         # hot path
         topology = self._topology
         name = message.name
         ballot = message.ballot
-        if refusal := self.refusal(holder, message.epoch, name, message.slot):
+        if refusal := self.refusal(leaseholder, message.epoch, name, message.slot):
             return StepVote(message.id, refusal)
         if ballot == NO_BALLOT and isinstance(message, PrepareStep):
-            return self._look(message)
+            return self._check_read_only(message)
         group = self._group(name, message.slot, message.scope)
-        is_near = holder not in topology.distant
+        is_near = leaseholder not in topology.distant
         promised = group.promised
         crossing = NO_BALLOT
         if isinstance(message, PrepareStep):
@@ -190,10 +189,13 @@ class StepAcceptor(VoteTable):
             if is_near and (other := self.groups.get(name + LOCAL_LANE if group.lane == name else name)):
                 promised = max(promised, other.near)
                 crossing = self._crossing(other)
-            # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
-            if name in message.row_keys and self.reservations.is_held_by_other(holder, name):
+            # R11: the leaseholder of a grant that has told of no open step may update the key with this name, and will not
+            # prepare.
+            if name in message.row_keys and self.granter.is_held_by_other(leaseholder, name):
                 return StepVote(message.id, messages.OUTBID, promised)
-        elif message.is_synced and group.asked != ballot and self._would_hide(message.slot, marked_in(message.changes)):
+        elif (
+            message.is_synced and group.asked != ballot and self._would_hide(message.slot, flagged_in(message.changes))
+        ):
             return StepVote(message.id, messages.OUTBID, promised)
         if ballot < promised:
             return StepVote(message.id, messages.OUTBID, promised)
@@ -203,7 +205,7 @@ class StepAcceptor(VoteTable):
             group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3
         self._open_step(group, ballot, is_near)
         if message.is_synced:
-            self._guard(group, message.row_keys if isinstance(message, PrepareStep) else marked_in(message.changes))
+            self._guard(group, message.row_keys if isinstance(message, PrepareStep) else flagged_in(message.changes))
         if isinstance(message, AcceptStep):
             if self._store.failed or self._store.is_full:
                 return StepVote(message.id, messages.NOT_WRITING)
@@ -215,19 +217,19 @@ class StepAcceptor(VoteTable):
         if self.phantoms.watches:
             self.phantoms.note(message.row_keys)
         if not message.only_reads:
-            if not (group.is_row_open or holder == self._peers.me):
+            if not (group.is_row_open or leaseholder == self._peers.me):
                 self._log(group)
             group.may_change = True
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
-    def refusal(self, holder: NodeId, epoch: int, name: bytes, slot: int) -> int:
+    def refusal(self, leaseholder: NodeId, epoch: int, name: bytes, slot: int) -> int:
         topology = self._topology
         if epoch > topology.epoch:
             return messages.BEHIND
-        is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
+        is_void = name[:BUCKET_BYTES] not in self._live or leaseholder in topology.former
         return messages.STALE if is_void or topology.changed[slot] > epoch else 0
 
-    def _look(self, message: PrepareStep) -> StepVote:
+    def _check_read_only(self, message: PrepareStep) -> StepVote:
         accepted = NO_BALLOT
         if (group := self.votes_on(message.name, message.scope)) is not None:
             self._settle(group, message.settled)

@@ -7,7 +7,8 @@ Nothing here depends on the lease, which only keeps two proposers from disturbin
 logs first. So the other owner knows that the changes are chosen, and stores them at once.
 
 Steps that change nothing begin with a *read-only check*: a prepare without a ballot. It leaves no trace, and disturbs nobody.
-It is enough if a majority has the same records, and no open step. tests/core/leases/test_late_holder_model.py checks these rules.
+It is enough if a majority has the same records, and no open step. tests/core/leases/test_late_leaseholder_model.py checks
+these rules.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.linearizable import refuses
 from ringwise.core.errors import Busy, Failure
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.incoming import successor
 from ringwise.core.local.proposals import withdraw
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -48,13 +48,13 @@ class ChosenChanges(NodeProtocol):
         shared: SharedState,
         reads: ReadCoordinator,
         writes: WriteCoordinator,
-        reservations: Reservations,
+        granter: Granter,
         racing_sets: RacingSets,
     ) -> None:
         super().__init__(shared)
         self._reads = reads
         self._writes = writes
-        self._reservations = reservations
+        self._granter = granter
         self.racing_sets = racing_sets
 
     def store(
@@ -104,8 +104,8 @@ class ChosenChanges(NodeProtocol):
                     withdraw(self._shared.proposals, key.row_key, after)
         if len(changes) > 1:
             batch.joined = batch.joined.union(range(first_row + 1, len(batch.rows)))
-        for key, _, after in changes if self._reservations.with_sets else ():
-            if overlapping := self._reservations.overlapping_set(key.row_key, since_ms):
+        for key, _, after in changes if self._granter.with_sets else ():
+            if overlapping := self._granter.overlapping_set(key.row_key, since_ms):
                 self.racing_sets.raise_set(key, overlapping, after)
         return True
 

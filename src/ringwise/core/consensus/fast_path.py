@@ -9,7 +9,7 @@ and the next leaseholder finishes or drops a step that was cut short. The accept
 The receipt of a lone step (R19) is a second row of its change. The promise tells that the other owner has no such receipt yet.
 
 Invariant: no step is open at the other owner when it promises, nor at this node when it accepts, and none has ended here in
-between. So two equal checksums are a read. tests/core/leases/test_late_holder_model.py checks these rules.
+between. So two equal checksums are a read. tests/core/leases/test_late_leaseholder_model.py checks these rules.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Fiber, current
-from ringwise.core.leases.holder import Prepare
+from ringwise.core.leases.acquirer import Prepare
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.marking import mark
+from ringwise.core.operations.linearizable_flag import mark
 from ringwise.core.operations.receipt import StepWithReceipt
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep
 from ringwise.core.sink import Sink
@@ -107,26 +107,30 @@ class FastPath(NodeProtocol):
         queue = proposal.queue
         prepare = proposal.prepare
         change = proposal.change
-        draft = self._keys.draft_of(change, record, False, queue.lease)
+        working_copy = self._keys.working_copy_of(change, record, False, queue.lease)
         fiber = current() if is_on_fiber else None
         if prepare.receipt and self._is_first_run(queue, prepare.receipt):
-            draft.receipt = Draft(b"", draft.now_ms, draft.now_ms, self._dots, self._clock, queue.bucket)
+            working_copy.receipt = WorkingCopy(
+                b"", working_copy.now_ms, working_copy.now_ms, self._dots, self._clock, queue.bucket
+            )
         try:
             if fiber is None:
-                after, row = self._run_steps(proposal, draft, None)
+                after, row = self._run_steps(proposal, working_copy, None)
             else:
-                after, row = self._long_steps.run(queue.slot, self._run_steps, proposal, draft, fiber)
+                after, row = self._long_steps.run(queue.slot, self._run_steps, proposal, working_copy, fiber)
         except PageUnreadable:  # The proposer meets it again, and has the record repaired.
             after = row = None
         has_waited = fiber is not None and (fiber.waits or fiber.is_long)
         if after is None or has_waited or (row is None and after is not record):
-            self._short_cut.give_way(queue, prepare.key, record, None if after is None else draft, False, proposal.then)
+            self._short_cut.give_way(
+                queue, prepare.key, record, None if after is None else working_copy, False, proposal.then
+            )
         elif row is None:
             self._settle_unchanged(proposal)
         elif self._keys.admits(change, proposal.begin_again, proposal):  # After the accept, it is too late to refuse.
             change.after = after
             change.row = row
-            if draft.receipt is not None and (receipt := draft.receipt.whole()):
+            if working_copy.receipt is not None and (receipt := working_copy.receipt.whole()):
                 proposal.receipt = self._receipt_of(proposal, receipt)
             self._accept_here(proposal)
 
@@ -138,22 +142,24 @@ class FastPath(NodeProtocol):
             return False
         return step.receipt_key == key_of(receipt) and self._store.find(queue.slot, receipt) == b""
 
-    def _run_steps(self, proposal: _Proposal, draft: Draft, fiber: Fiber | None) -> tuple[bytes | None, Row | None]:
+    def _run_steps(
+        self, proposal: _Proposal, working_copy: WorkingCopy, fiber: Fiber | None
+    ) -> tuple[bytes | None, Row | None]:
         """Runs the steps. Returns the record after them, and its change if they have made a small one."""
         # hot path
         change = proposal.change
         before = change.record
         if change.level.synced:
-            self._keys.make_linearizable(draft, change.row_key)
-            before = draft.written
-            draft.marks = proposal.queue.makes_linearizable()
-        after = self._short_cut.run_steps(proposal.queue, draft, fiber)
+            self._keys.make_linearizable(working_copy, change.row_key)
+            before = working_copy.written
+            working_copy.makes_linearizable = proposal.queue.makes_linearizable()
+        after = self._short_cut.run_steps(proposal.queue, working_copy, fiber)
         if after is None or after is change.record:
             return after, None
-        if draft.marks and after is not before:
-            mark(draft)
-            after = draft.written
-        if draft.receipt is not None and size_of(draft.receipt.whole()) > CHANGE_BYTES_MAX:
+        if working_copy.makes_linearizable and after is not before:
+            mark(working_copy)
+            after = working_copy.written
+        if working_copy.receipt is not None and size_of(working_copy.receipt.whole()) > CHANGE_BYTES_MAX:
             return after, None
         return after, small_row(change, after)
 

@@ -22,8 +22,8 @@ from ringwise.core.data.record import CHECKSUM, Dot
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.replication.receipts import PAUSE_TIMEOUTS, may_learn_outcome
 from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Then
@@ -41,12 +41,12 @@ class _Question(Step, kw_only=True):
 
     decides: ClassVar[bool] = True
 
-    def run(self, draft: Draft) -> bytes:
-        if draft.bucket.row_key(self.key) != self.row_key:  # flushed
+    def run(self, working_copy: WorkingCopy) -> bytes:
+        if working_copy.bucket.row_key(self.key) != self.row_key:  # flushed
             return _UNTOLD
-        if _has_seen(draft.record, self.dot):
+        if _has_seen(working_copy.record, self.dot):
             return _TAKEN
-        return _UNTOLD if draft.bucket.evicts else _DROPPED
+        return _UNTOLD if working_copy.bucket.evicts else _DROPPED
 
 
 class _VerdictSink(Then):

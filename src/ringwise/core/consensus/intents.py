@@ -15,8 +15,8 @@ _SYNCED, _UNSYNCED = b"s", b"-"
 
 
 class Placement(NamedTuple):
-    """Of a staged copy (V11). A restart loses such a copy, so no intent can promise it. Its part is stored when all others are
-    prepared, and the step commits if that has happened (the *last agent* of Samaras et al. 1993)."""
+    """Of a staged copy (V11). A restart loses such a copy, so no intent can promise it. Its participant is stored when all
+    others are prepared, and the step commits if that has happened (the *last agent* of Samaras et al. 1993)."""
 
     actor: bytes  # of the copy
     key: bytes

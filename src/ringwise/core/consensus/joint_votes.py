@@ -25,7 +25,7 @@ from ringwise.core.peers.messages import BulkGroup, NodeId
 
 
 class Proposal(Protocol):
-    """The holder of a part asks for a vote on these terms."""
+    """The leaseholder of a participant asks for a vote on these terms."""
 
     peer: NodeId
     ballot: bytes

@@ -18,10 +18,10 @@ from typing import NamedTuple, TypeAlias
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.roll_call import Roll
+from ringwise.core.consensus.write_barrier import WriteBarrier
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
-from ringwise.core.leases.holder import Lease
+from ringwise.core.leases.acquirer import Lease
 from ringwise.core.operations.group import Outcome, WideStep
 from ringwise.core.operations.table import Step
 from ringwise.core.replication.reads.batch import Names
@@ -46,7 +46,7 @@ class Waiting(Struct, eq=False):
     sink: Sink
     index: int
     arrived_ms: float
-    call: Roll | None  # This write barrier began after the step arrived.
+    barrier: WriteBarrier | None  # This write barrier began after the step arrived.
     decides: bool  # The step says so, or is linearizable.
     asked: Level  # The client or a condition has asked for this level. At `linearizable`, changed keys become linearizable.
     outcome: Outcome | Failure = b""  # This is that of its last run.

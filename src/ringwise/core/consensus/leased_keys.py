@@ -1,4 +1,4 @@
-"""What a leaseholder does with a key (R11): it reads the key, makes a draft of it, and checks that it may be written."""
+"""What a leaseholder does with a key (R11): it reads the key, makes a working copy of it, and checks that it may be written."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from ringwise.core.consensus.linearizable_expiry import certain_ms
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.consensus.racing_sets import PASSED_TIMEOUTS, RacingSets
 from ringwise.core.consensus.recovery import FORGET_SHARE
-from ringwise.core.consensus.roll_call import ROOM, RollCalls
 from ringwise.core.consensus.rounds import Rounds
 from ringwise.core.consensus.step_pause import StepPause
 from ringwise.core.consensus.step_terms import StepTerms
+from ringwise.core.consensus.write_barrier import ROOM, WriteBarriers
 from ringwise.core.consistency import MAJORITY, Level, level_named, with_sync
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -27,15 +27,15 @@ from ringwise.core.data.merging.linearizable import is_linearizable, needs_conve
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.keyspace.scan import ScanCoordinator
+from ringwise.core.leases.acquirer import Lease, Leases, Prepare
 from ringwise.core.leases.fence import Fences
 from ringwise.core.leases.granter import EVICTED
-from ringwise.core.leases.holder import Lease, Leases, Prepare
 from ringwise.core.leases.poll import Polls
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.marking import converted, has_expired, without_expired
+from ringwise.core.operations.linearizable_flag import converted, has_expired, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Read, ReadReply, encode
 from ringwise.core.peers.requests import Peers
@@ -83,14 +83,14 @@ class LeasedKeys(NodeProtocol):
         self.scan = scans.scan
         self.copying = copying
         self.acceptor = acceptor
-        self.reservations = acceptor.reservations
+        self.granter = acceptor.granter
         polls = Polls(shared)
-        self.roll_calls = RollCalls(shared, writes.floors)
-        self.leases = Leases(shared, self.reservations)
-        self.fences = Fences(shared, polls, self.reservations)
+        self.write_barriers = WriteBarriers(shared, writes.floors)
+        self.leases = Leases(shared, self.granter)
+        self.fences = Fences(shared, polls, self.granter)
         self.rounds = Rounds(shared, polls, acceptor, self.leases)
         self.racing_sets = RacingSets(shared, writes, acceptor)
-        self.chosen = ChosenChanges(shared, reads, writes, self.reservations, self.racing_sets)
+        self.chosen = ChosenChanges(shared, reads, writes, self.granter, self.racing_sets)
         self.terms = StepTerms(shared, linearizable)
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
@@ -187,8 +187,8 @@ class LeasedKeys(NodeProtocol):
         """Returns the share of a request timeout that has passed since the lease was asked for, or its slot was last busy."""
         return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._timeout_ms
 
-    def draft_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> Draft:
-        """Returns a draft of the record for a run of the steps. `is_merged` says that other owners have added to it."""
+    def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
+        """Returns a working copy of the record for a run of the steps. `is_merged` says that other owners have added to it."""
         # hot path
         wall_ms = self._now.wall_ms
         if key.row_key in self._proposals:  # V2: a transaction whose lease has ended early has proposed it.
@@ -204,24 +204,24 @@ class LeasedKeys(NodeProtocol):
             evicted_stamp = self._eviction.may_lack_upto(key.slot)
             self._clock.follow(evicted_stamp + 2, wall_ms)  # They are also later than the tombstone.
         key.record, key.floor = record, stamp  # type: ignore[misc]
-        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
+        return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
-    def hide_evicted(self, draft: Draft, slot: int) -> None:
+    def hide_evicted(self, working_copy: WorkingCopy, slot: int) -> None:
         """Puts a tombstone below the changes of a key that a majority lacks. It hides another owner's old copy (S7)."""
-        draft.evicted_stamp = max(self._eviction.may_lack_upto(slot), draft.stamp)
-        draft.stamp = 0
-        self._clock.follow(draft.evicted_stamp + 2, self._now.wall_ms)
+        working_copy.evicted_stamp = max(self._eviction.may_lack_upto(slot), working_copy.stamp)
+        working_copy.stamp = 0
+        self._clock.follow(working_copy.evicted_stamp + 2, self._now.wall_ms)
 
-    def make_linearizable(self, draft: Draft, row_key: bytes) -> None:
-        """Prepares a draft for linearizable steps (R7). It converts an old record, and ends what has expired."""
+    def make_linearizable(self, working_copy: WorkingCopy, row_key: bytes) -> None:
+        """Prepares a working copy for linearizable steps (R7). It converts an old record, and ends what has expired."""
         # hot path
-        draft.is_linearizable = True
-        if not is_linearizable(record := draft.written):
+        working_copy.is_linearizable = True
+        if not is_linearizable(record := working_copy.written):
             return
         state = converted(record, self._dots)
-        draft.wall_ms = certain_ms(self._now, state)
-        draft.record = after = without_expired(state, draft.wall_ms, self._dots)
-        if after is not state and self._shared.has_key_events and has_expired(state, draft.wall_ms):
+        working_copy.wall_ms = certain_ms(self._now, state)
+        working_copy.record = after = without_expired(state, working_copy.wall_ms, self._dots)
+        if after is not state and self._shared.has_key_events and has_expired(state, working_copy.wall_ms):
             self._shared.note_vanished(row_key, state)
 
     def _stamp(self, lease: Lease, record: bytes) -> int:
@@ -235,17 +235,19 @@ class LeasedKeys(NodeProtocol):
             return max(stamp, now - self._half_lag, min(versions.max_stamp(record), now) + ROOM)
         return stamp
 
-    def with_tombstone(self, draft: Draft) -> bytes:
-        """Returns the record of a draft, with a tombstone if its key may have been evicted (S7).
+    def with_tombstone(self, working_copy: WorkingCopy) -> bytes:
+        """Returns the record of a working copy, with a tombstone if its key may have been evicted (S7).
 
         The tombstone replaces the copy that another owner may have, but no newer key. So old members and increments do not
         join a key that has begun anew.
         """
-        record = draft.whole()
-        if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
+        record = working_copy.whole()
+        if working_copy.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
-        tombstone = self._dots.write(b"", structs.replace(DELETE_KEY, context=Context(stamp=draft.evicted_stamp)), 0)
-        tombstone = versions.with_mark(tombstone) if is_linearizable(record) else tombstone
+        tombstone = self._dots.write(
+            b"", structs.replace(DELETE_KEY, context=Context(stamp=working_copy.evicted_stamp)), 0
+        )
+        tombstone = versions.with_linearizable_flag(tombstone) if is_linearizable(record) else tombstone
         return versions.merge(record, tombstone) if record else tombstone
 
     def evicted_upto(self, queue: KeyQueue) -> int:
@@ -257,7 +259,7 @@ class LeasedKeys(NodeProtocol):
 
     def has_lost_last_write(self, lease: Lease) -> bool:
         """Returns whether an owner of the lease has evicted a write of its key that another owner has missed (S7)."""
-        own = self.reservations.checksum(lease.row_key, self._store.find(lease.slot, lease.row_key))
+        own = self.granter.checksum(lease.row_key, self._store.find(lease.slot, lease.row_key))
         return EVICTED in (own, *lease.told)
 
     def without_remnant(self, record: bytes) -> bytes:

@@ -7,7 +7,7 @@ from ringwise.core.data.merging.field_times import needs_agreement
 from ringwise.core.data.record import FORM_AT, ROWS
 from ringwise.core.data.types.or_set import agreed_time
 from ringwise.core.hybrid_clock import wall_of
-from ringwise.core.operations.marking import has_expired
+from ringwise.core.operations.linearizable_flag import has_expired
 from ringwise.core.turn_clock import TurnClock
 
 

@@ -1,4 +1,4 @@
-"""Finishes the changes that an earlier leaseholder has left pending (R12), by merging them into the drafts of a run."""
+"""Finishes the changes that an earlier leaseholder has left pending (R12), by merging them into the working copies of a run."""
 
 from __future__ import annotations
 
@@ -12,22 +12,23 @@ from ringwise.core.data.merging.linearizable import is_linearizable, refuses
 from ringwise.core.data.merging.validation import is_state, is_state_or_delta
 from ringwise.core.data.record import head_of
 from ringwise.core.local.step_rows import as_late_write, with_change
-from ringwise.core.operations.group import Drafts, OutOfReach
+from ringwise.core.operations.group import OutOfReach, WorkingCopies
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.slices import paced
 from ringwise.core.transfer.staged_copies import StagedCopies
 
 
 class Unmerged(NamedTuple):
-    """Pending changes that are not in the drafts, by row key."""
+    """Pending changes that are not in the working copies, by row key."""
 
     late: dict[bytes, bytes]  # their keys have become linearizable since (V10)
     lacking: dict[bytes, bytes]  # the stubs of copies that this node has not staged (V11)
-    passed: set[bytes]  # these are in the drafts, but have not seen the value that their key has
+    passed: set[bytes]  # these are in the working copies, but have not seen the value that their key has
 
 
-def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
-    """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. It may pause."""
+def merge_pending(working_copies: WorkingCopies, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
+    """Merges pending changes into the working copies. S7: an absent key gets none up to the stamp `evicted_upto`. It may
+    pause."""
     chunk = decode_chunk(changes)
     unmerged = Unmerged({}, {}, set())
     for row_key, sent in paced(zip(chunk.row_keys, chunk.records, strict=True)):
@@ -35,16 +36,21 @@ def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_
             continue
         change = (is_stub(sent) and staged.resolve(row_key, sent)) or sent
         try:
-            draft = drafts.open(key_of(row_key), False)
+            working_copy = working_copies.open(key_of(row_key), False)
         except OutOfReach:
-            draft = None
-        if evicted_upto and draft is not None and not draft.record and _is_evictable(change, evicted_upto):
+            working_copy = None
+        if (
+            evicted_upto
+            and working_copy is not None
+            and not working_copy.record
+            and _is_evictable(change, evicted_upto)
+        ):
             continue
-        if draft is not None and not refuses(draft.record, change):
-            if _has_passed(change, draft.record):
+        if working_copy is not None and not refuses(working_copy.record, change):
+            if _has_passed(change, working_copy.record):
                 unmerged.passed.add(row_key)
-            draft.record = with_change(draft.record, change)
-            if is_stub(change) and not has_all(draft.record, change):
+            working_copy.record = with_change(working_copy.record, change)
+            if is_stub(change) and not has_all(working_copy.record, change):
                 unmerged.lacking[row_key] = change
         elif is_stub(change) and not staged.has_result(row_key, change):
             unmerged.lacking[row_key] = change

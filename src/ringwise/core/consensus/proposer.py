@@ -35,9 +35,9 @@ from ringwise.core.errors import Busy, Cause, Failure, UnknownOutcome, as_unknow
 from ringwise.core.fibers import Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import DECIDE, HAS_PLACED
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replication.routes import Run
@@ -59,8 +59,8 @@ _name_of_step = attrgetter("step.name")
 
 # It returns whether the transaction of an intent has committed (transactions/recovery.py).
 Resolve: TypeAlias = Callable[[Run, Bucket, Intent], bool]
-# A short cut has run the steps on this key and this record, and has left this draft.
-EarlierRun: TypeAlias = tuple[bytes, bytes, Draft]
+# A short cut has run the steps on this key and this record, and has left this working copy.
+EarlierRun: TypeAlias = tuple[bytes, bytes, WorkingCopy]
 
 
 class Proposers:
@@ -286,7 +286,7 @@ class Proposer:
         self._agreement = Agreement(self._shared, self._keys.rounds, queue, scope)
         self.reads.forget_reads()  # a read counts only after the promise
         if queue.bucket.grouped and queue.lease.asked:
-            queue.lease.keep(self._keys.reservations.may_keep(queue.lease.peer, queue.row_key))
+            queue.lease.keep(self._keys.granter.may_keep(queue.lease.peer, queue.row_key))
         return self._agreement
 
     def _may_check(self, used: list[UsedKey]) -> bool:

@@ -1,7 +1,7 @@
 """Runs the steps of a proposer (proposer.py) on this node's copies, notes which keys they use, and reads these (R12).
 
 A run has no effect. It counts when the owners have compared its keys, and begins again if one of them differs. Changes of an
-earlier holder that are still pending take the place of the steps.
+earlier leaseholder that are still pending take the place of the steps.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from ringwise.core.consensus.pending_changes import merge_pending
 from ringwise.core.consensus.step_records import is_same_record, revives, size_of_change
 from ringwise.core.consensus.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Abandoned, Busy, Cause, Failure, Interrupted, Refused
 from ringwise.core.fibers import Future, Work, current, wait, wait_for_each
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import (
     Aborted,
-    Drafts,
     NeedsSync,
     Outcome,
     OutOfReach,
     WideStep,
+    WorkingCopies,
 )
 from ringwise.core.operations.large_copy import Unstaged
+from ringwise.core.operations.linearizable_flag import mark
 from ringwise.core.operations.long_change import too_much
-from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 
 # Of one step, as many as a full MULTI can make, and of the steps before it in its attempt. Together they fit into a frame.
@@ -61,8 +61,8 @@ class Survey(Struct, eq=False):
     has_changed: bool = False  # The run has used another record of some key than the owners have compared.
 
 
-class ReadSet(Drafts):
-    """The drafts and the outcomes of the last run, and the keys that any run has used."""
+class ReadSet(WorkingCopies):
+    """The working copies and the outcomes of the last run, and the keys that any run has used."""
 
     # Python finds only 30 attributes quickly without slots.
     __slots__ = (
@@ -75,11 +75,10 @@ class ReadSet(Drafts):
         "_is_unsure",
         "_keys",
         "_listed",
-        "_marks",
+        "_makes_linearizable",
         "_queue",
         "_shared",
         "_size",
-        "drafts",
         "ends_other_lane",
         "failure",
         "is_confirmed",
@@ -92,6 +91,7 @@ class ReadSet(Drafts):
         "unstaged",
         "unsure_steps",
         "used_keys",
+        "working_copies",
     )  # fmt: skip
 
     def __init__(
@@ -105,10 +105,10 @@ class ReadSet(Drafts):
         self._is_name_remnant = queue.bucket.evicts and keys.has_lost_last_write(queue.lease)  # before any read repair
         self.used_keys: dict[bytes, UsedKey] = {}
         self._listed: list[bytes] | None = None
-        self.is_reserved = bool(queue.lease.owners)
+        self.is_leased = bool(queue.lease.owners)
         self.is_linearizable = queue.lease.level.synced
-        self._marks = False
-        self.pending = b""  # changes of an earlier holder, which run in the place of the steps
+        self._makes_linearizable = False
+        self.pending = b""  # changes of an earlier leaseholder, which run in the place of the steps
         self.late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
         self.ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self.is_outdated = True
@@ -119,18 +119,18 @@ class ReadSet(Drafts):
 
     # -- what the steps see
 
-    def open(self, key: bytes, changes: bool) -> Draft:
+    def open(self, key: bytes, changes: bool) -> WorkingCopy:
         # hot path
         held = self.used_keys.get(key) or self._use(key)
-        if (draft := self.drafts.get(key)) is None:
-            draft = self.drafts[key] = self._new_draft(held)
-        if self._marks:
-            draft.marks = True
+        if (working_copy := self.working_copies.get(key)) is None:
+            working_copy = self.working_copies[key] = self._new_working_copy(held)
+        if self._makes_linearizable:
+            working_copy.makes_linearizable = True
         if changes:
             held.is_target = True
         if not held.is_read or held.may_be_evicted:
             self._is_unsure = True
-        return draft
+        return working_copy
 
     def _use(self, key: bytes) -> UsedKey:
         queue = self._queue
@@ -142,26 +142,26 @@ class ReadSet(Drafts):
         held = self.used_keys[key] = UsedKey(self, key, queue.slot, row_key, bucket, queue.lease.level, is_read)
         return held
 
-    def _new_draft(self, held: UsedKey) -> Draft:
+    def _new_working_copy(self, held: UsedKey) -> WorkingCopy:
         # hot path
         store = self._shared.store
         while (local := store.find(held.slot, held.row_key)) is None:
             self._within_step(partial(self._load, held))
         store.pin(held.row_key)  # if the cache evicted the record, the steps would have to run again
         held.local = local
-        if held.others and self.is_linearizable and needs_conversion(held.others) and not has_mark(local):
+        if held.others and self.is_linearizable and needs_conversion(held.others) and not has_linearizable_flag(local):
             record = held.others  # what a majority has, this node included
         else:
             record = versions.merge(local, held.others) if held.others else local
         if (held.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
             raise NeedsSync
-        draft = self._keys.draft_of(held, record, held.others != b"", self._queue.lease)
-        draft.wall_ms = draft.now_ms = self.now_ms  # the steps may have waited
+        working_copy = self._keys.working_copy_of(held, record, held.others != b"", self._queue.lease)
+        working_copy.wall_ms = working_copy.now_ms = self.now_ms  # the steps may have waited
         if held.is_remnant and not is_linearizable(record) and (not self.pending if self.is_linearizable else record):
-            draft.record = self._keys.without_remnant(record)
+            working_copy.record = self._keys.without_remnant(record)
         if self.is_linearizable and not self.pending:
-            self._keys.make_linearizable(draft, held.row_key)
-        return draft
+            self._keys.make_linearizable(working_copy, held.row_key)
+        return working_copy
 
     def _load(self, held: UsedKey) -> None:
         """B4: the first cold key brings all that the steps name, because to wait for them one by one would be slow."""
@@ -208,8 +208,8 @@ class ReadSet(Drafts):
             if self.pending or self.ends_other_lane:
                 raise Aborted(Busy())  # the steps begin again afterwards
             self._listed = self._scan()
-        listed = [key for key in self._listed if key not in self.drafts]
-        return listed + [key for key, draft in self.drafts.items() if draft.visible() is not None]
+        listed = [key for key in self._listed if key not in self.working_copies]
+        return listed + [key for key, working_copy in self.working_copies.items() if working_copy.visible() is not None]
 
     def _scan(self) -> list[bytes]:
         keys = list[bytes]()
@@ -233,20 +233,22 @@ class ReadSet(Drafts):
             except Aborted as aborted:
                 raise aborted.failure from None
         elif not self.ends_other_lane:
-            self.run_on_drafts()
+            self.run_on_working_copies()
 
     def _begin_run(self, wall_ms: int) -> None:
         queue = self._queue
-        Drafts.__init__(self, queue.bucket, self._shared.now.slowest_ms if self.is_linearizable else wall_ms, wall_ms)
-        self.drafts: dict[bytes, Draft] = {}
+        WorkingCopies.__init__(
+            self, queue.bucket, self._shared.now.slowest_ms if self.is_linearizable else wall_ms, wall_ms
+        )
+        self.working_copies: dict[bytes, WorkingCopy] = {}
         self.outcomes: list[Outcome | Failure | None] = []  # None: the step runs again later
         self.unsure_steps: list[Waiting] = []  # they have used what is not read yet
         self.unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
         # `is_confirmed`: a majority has kept its promise since this run, so no later step has come before it.
         self.is_outdated = self.is_confirmed = False
 
-    def run_on_drafts(self) -> None:
-        """B6: the steps behind a long one wait for the next reservation."""
+    def run_on_working_copies(self) -> None:
+        """B6: the steps behind a long one wait for the next lease."""
         queue = self._queue
         fiber = current()
         self.outcomes = []
@@ -255,11 +257,11 @@ class ReadSet(Drafts):
         waits = fiber.waits
         for waiting in queue.running:
             self._is_unsure = False
-            self._marks = waiting.asked.linearizable
+            self._makes_linearizable = waiting.asked.linearizable
             outcome = self._outcome(waiting, waiting.step) if waiting.level.code == queue.lease.level.code else None
             if self.failure or self.pending or self.ends_other_lane:
                 return
-            if waiting.level.code != queue.lease.level.code:  # it needs a linearizable reservation
+            if waiting.level.code != queue.lease.level.code:  # it needs a linearizable lease
                 break
             self.outcomes.append(outcome)
             if self._is_unsure:
@@ -277,19 +279,19 @@ class ReadSet(Drafts):
         ran = zip(self._queue.running, self.outcomes, strict=False)
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
-    def adopt(self, key: bytes, record: bytes, draft: Draft) -> None:
+    def adopt(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
         """Takes over the run of a short cut on this node's `record`, and the outcomes that it has left in the steps."""
-        self._begin_run(draft.now_ms)
+        self._begin_run(working_copy.now_ms)
         self.outcomes = [each.outcome for each in self._queue.running]
-        self._adopt_key(key, record, draft)
-        if draft.receipt is not None and type(step := self._queue.running[0].step) is StepWithReceipt:
-            self._adopt_key(step.receipt_key, b"", draft.receipt)
+        self._adopt_key(key, record, working_copy)
+        if working_copy.receipt is not None and type(step := self._queue.running[0].step) is StepWithReceipt:
+            self._adopt_key(step.receipt_key, b"", working_copy.receipt)
 
-    def _adopt_key(self, key: bytes, record: bytes, draft: Draft) -> None:
+    def _adopt_key(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
         held = self._use(key)
-        held.local, held.record, held.floor, held.is_target = record, record, draft.stamp, True
+        held.local, held.record, held.floor, held.is_target = record, record, working_copy.stamp, True
         self._shared.store.pin(held.row_key)
-        self.drafts[key] = draft
+        self.working_copies[key] = working_copy
 
     def outdate(self, runs_fewer: bool = False) -> None:
         """`runs_fewer`: a key has changed during a pause, and could do so in each one. Few steps need no pause, or are long."""
@@ -306,7 +308,7 @@ class ReadSet(Drafts):
         """The lease has the level of that lane now."""
         self._forget_keys()
         self.ends_other_lane = self.is_outdated = True
-        self.is_linearizable = self.is_sloppy = self._marks = False
+        self.is_linearizable = self.is_sloppy = self._makes_linearizable = False
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
         """A step on one key needs no undo, so successive increments or pushes still become one change (B5)."""
@@ -316,15 +318,15 @@ class ReadSet(Drafts):
         try:
             if isinstance(step, WideStep):
                 return self._run_wide(step)
-            draft = self.open(waiting.key, not step.only_reads)
-            before = draft.whole() if self._marks or step.name != COMMANDS else b""
-            outcome = step.run(draft) or (before, draft.whole())
-            if self._marks and draft.whole() is not before:
-                mark(draft)
+            working_copy = self.open(waiting.key, not step.only_reads)
+            before = working_copy.whole() if self._makes_linearizable or step.name != COMMANDS else b""
+            outcome = step.run(working_copy) or (before, working_copy.whole())
+            if self._makes_linearizable and working_copy.whole() is not before:
+                mark(working_copy)
         except Aborted as aborted:
             return aborted.failure
         except NeedsSync as needs:
-            self._keys.terms.make_linearizable(waiting, self.bucket, needs.marks)
+            self._keys.terms.make_linearizable(waiting, self.bucket, needs.makes_linearizable)
             return None
         except Unstaged as unstaged:
             self.unstaged = unstaged.with_traceback(None)
@@ -334,15 +336,15 @@ class ReadSet(Drafts):
         except MISTAKES as mistake:
             return failure_of(mistake, self._shared.conditions)
         if (
-            draft.sum is None
-            and type(after := draft.whole()) is bytes
+            working_copy.sum is None
+            and type(after := working_copy.whole()) is bytes
             and after is not self.used_keys[waiting.key].record
         ):
             self._size += len(after)
         return outcome
 
     def _run_wide(self, step: WideStep) -> Outcome:
-        begin = self.mark()
+        begin = self.savepoint()
         try:
             reply = step.run_in(self)
             used = self.used(begin)
@@ -353,9 +355,9 @@ class ReadSet(Drafts):
         except (Failure, Interrupted, *MISTAKES):
             self.undo(begin)
             raise
-        for key, (before, after) in paced_if_many(used.items()) if self._marks else ():
+        for key, (before, after) in paced_if_many(used.items()) if self._makes_linearizable else ():
             if after is not before:
-                mark(self.drafts[key])
+                mark(self.working_copies[key])
         self._size += size
         return reply
 
@@ -363,19 +365,19 @@ class ReadSet(Drafts):
 
     def survey(self, is_agreed: bool) -> Survey:
         # hot path
-        if len(self.drafts) > PACED_AT_ONCE and not is_in_slices():
+        if len(self.working_copies) > PACED_AT_ONCE and not is_in_slices():
             return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
         survey = Survey(current().waits, bool(self.pending), True, [], [], [], [])
         find = self._shared.store.find
         evicts = self.bucket.evicts
-        for key, draft in paced_if_many(self.drafts.items()):
+        for key, working_copy in paced_if_many(self.working_copies.items()):
             survey.used.append(held := self.used_keys[key])
-            if draft.sum is not None:
-                self._shared.long_steps.run(held.slot, draft.whole)
+            if working_copy.sum is not None:
+                self._shared.long_steps.run(held.slot, working_copy.whole)
             record = find(held.slot, held.row_key)
             if record is not held.local and not self._still_counts(held, record):
                 survey.is_same = False
-            if draft.whole() is not held.record or draft.evicted_stamp is not None:
+            if working_copy.whole() is not held.record or working_copy.evicted_stamp is not None:
                 survey.writes = True
             if record is None or not held.is_read or (evicts and held.may_be_evicted):
                 survey.unread.append(held)
@@ -398,17 +400,17 @@ class ReadSet(Drafts):
             self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
 
     def _note_expiries(self, then_ms: int, now_ms: int) -> None:
-        for key, draft in paced_if_many(self.drafts.items()):
+        for key, working_copy in paced_if_many(self.working_copies.items()):
             before = self.used_keys[key].record
-            if draft.record is not before and not is_linearizable(before):  # a GET leaves that expiry to a step
-                self.is_outdated |= revives(before, draft.record, then_ms, now_ms)
+            if working_copy.record is not before and not is_linearizable(before):  # a GET leaves that expiry to a step
+                self.is_outdated |= revives(before, working_copy.record, then_ms, now_ms)
 
     def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
         """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step
         on very many keys, which would never find all of them unchanged, begins again only for those that it changes."""
-        draft = self.drafts[held.key]
-        is_only_read = draft.record is held.record and draft.evicted_stamp is None
-        if is_only_read and len(self.drafts) > PACED_AT_ONCE and record is not None:
+        working_copy = self.working_copies[held.key]
+        is_only_read = working_copy.record is held.record and working_copy.evicted_stamp is None
+        if is_only_read and len(self.working_copies) > PACED_AT_ONCE and record is not None:
             return True
         return is_same_record(record, held.local)
 
@@ -416,7 +418,7 @@ class ReadSet(Drafts):
         """V3: owners that lack some patches of a large string get these first, so that the step needs only its own."""
         if held.shared is not None or type(held.record) is not LargeString:
             return False
-        after = self.drafts[held.key].record
+        after = self.working_copies[held.key].record
         return after is not held.record and type(after) is LargeString
 
     def note_compared(self, compared: list[UsedKey], unread: Container[int]) -> None:
@@ -518,4 +520,4 @@ class ReadSet(Drafts):
         for held in self.used_keys.values():
             self._shared.store.unpin(held.row_key)
         self.used_keys = {}
-        self.drafts = {}
+        self.working_copies = {}

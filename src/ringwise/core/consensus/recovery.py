@@ -23,7 +23,7 @@ from ringwise.core.consensus.vote_table import SETTLED, GroupVotes, lane_of
 from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.jobs.job import Job, never
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId, Settled, SettledStep, StepVote
 from ringwise.core.timers import SOON
@@ -58,13 +58,13 @@ class Settling(NodeProtocol):
         self,
         shared: SharedState,
         acceptor: StepAcceptor,
-        reservations: Reservations,
+        granter: Granter,
         pause: StepPause,
         finish: Callable[[bytes, Level, Bucket], None],
     ) -> None:
         super().__init__(shared)
         self._acceptor = acceptor
-        self._reservations = reservations
+        self._granter = granter
         self._pause = pause
         self._finish = finish
         # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
@@ -143,7 +143,7 @@ class Settling(NodeProtocol):
             is_held = name[:BUCKET_BYTES] in self._store.held  # S13: an undo has to finish its step.
             is_gone = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
             is_void = is_gone and not is_held
-            is_over = group.used_ms <= over_ms and name not in self._reservations.names
+            is_over = group.used_ms <= over_ms and name not in self._granter.names
             is_idle = is_over and group.used_ms <= idle_ms
             is_used = acceptor.is_open(name) or name in acceptor.looking or group.settled_ms >= checked_ms
             if is_void or (not is_used and (group.is_known or (is_over and not group.must_tell))):
@@ -205,7 +205,7 @@ class Settling(NodeProtocol):
         acceptor = self._acceptor
         topology = self._topology
         acceptor.load()
-        if self._reservations.has_older():  # R11
+        if self._granter.has_older():  # R11
             return True
         for vote in acceptor.joint.by_ballot.values():
             if any(vote.proposal.epoch < topology.changed[each.slot] for each in vote.groups.values()):

@@ -23,7 +23,7 @@ from msgspec import structs
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consistency import Level
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.leases.holder import Leases
+from ringwise.core.leases.acquirer import Leases
 from ringwise.core.leases.poll import Poll, Polls
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
@@ -149,7 +149,7 @@ class Round(Poll):
             acceptor.note_ballot(vote.ballot)
         elif not vote.refused:
             for row_key, record in vote.passed:
-                acceptor.reservations.note_set_elsewhere(row_key, record)
+                acceptor.granter.note_set_elsewhere(row_key, record)
         self.note(owner, not vote.refused)
 
     def check(self, is_slow: bool, is_late: bool) -> None:

@@ -13,9 +13,9 @@ from ringwise.core.consensus.step_records import size_of_change
 from ringwise.core.errors import Abandoned, Failure, Interrupted
 from ringwise.core.fibers import Fiber
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
+from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
@@ -32,16 +32,16 @@ class ShortCut(NodeProtocol):
         super().__init__(shared)
         self._proposers = proposers
 
-    def run_steps(self, queue: KeyQueue, draft: Draft, fiber: Fiber | None) -> bytes | None:
+    def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber | None) -> bytes | None:
         """Runs the steps, and returns the record after them, or None if they need a proposer. A step fails by itself."""
         # hot path
-        record = draft.whole()
+        record = working_copy.whole()
         for each in queue.running:
-            before = b"" if each.step.name == COMMANDS else draft.whole()
+            before = b"" if each.step.name == COMMANDS else working_copy.whole()
             try:
                 if each.is_abandoned():
                     raise Abandoned
-                each.outcome = each.step.run(draft) or (before, draft.whole())
+                each.outcome = each.step.run(working_copy) or (before, working_copy.whole())
             except Failure as failure:
                 each.outcome = failure
             except MISTAKES as mistake:
@@ -55,13 +55,14 @@ class ShortCut(NodeProtocol):
             if fiber is not None and fiber.is_long:
                 queue.keep(queue.running.index(each) + 1)
                 break
-        after = draft.whole()
-        return None if draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX else after
+        after = working_copy.whole()
+        return None if working_copy.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX else after
 
     def give_way(
-        self, queue: KeyQueue, key: bytes, record: bytes, draft: Draft | None, is_read: bool, then: End
+        self, queue: KeyQueue, key: bytes, record: bytes, working_copy: WorkingCopy | None, is_read: bool, then: End
     ) -> None:
-        """Hands the steps to a proposer. `draft` is what they have made of this node's `record`, or None if they run again."""
-        if draft is None:
+        """Hands the steps to a proposer. `working_copy` is what they have made of this node's `record`, or None if they run
+        again."""
+        if working_copy is None:
             queue.widen()
-        self._proposers.start(queue, is_read, then, None if draft is None else (key, record, draft))
+        self._proposers.start(queue, is_read, then, None if working_copy is None else (key, record, working_copy))

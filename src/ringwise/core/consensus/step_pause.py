@@ -1,7 +1,7 @@
 """While the members of a backup cut their snapshots, no step changes a group (S8).
 
 Repair and hints carry single keys, so a late snapshot could have a part of a step that all others lack. But if a step has ended
-before the first cut, it is whole in the snapshots, or pending in that of its holder (storage/backups/backup.py).
+before the first cut, it is whole in the snapshots, or pending in that of its leaseholder (storage/backups/backup.py).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from ringwise.core.local.long_steps import LongSteps
 
 
 class StepPause:
-    """Of the holds on this node. Steps that only read go on."""
+    """Of the attempts on this node. Steps that only read go on."""
 
     def __init__(self, long_steps: LongSteps) -> None:
         self._long_steps = long_steps
@@ -34,12 +34,12 @@ class StepPause:
             go_on()
 
     def after_end(self, hold: object, slot: int, then: Work) -> None:
-        """For a hold that has found the pause on. No deadline runs meanwhile (B6)."""
+        """For an attempt that has found the pause on. No deadline runs meanwhile (B6)."""
         self._waiting += self._long_steps.keep_busy(slot), then
         self.leave(hold)
 
     def enter(self, hold: object) -> None:
-        """For a hold that has seen that there is no pause."""
+        """For an attempt that has seen that there is no pause."""
         self._writing.add(hold)
 
     def leave(self, hold: object) -> None:

@@ -61,7 +61,7 @@ def encode_if_whole(record: bytes, after: bytes) -> None:
 
 
 def first_expiry_ms(life: Lifetime) -> int:
-    """Of the key or a field. Afterwards, only a ballot rules out that a late holder has extended it in time."""
+    """Of the key or a field. Afterwards, only a ballot rules out that a late leaseholder has extended it in time."""
     return min(life.ends_ms or NEVER, life.fields_ms)
 
 

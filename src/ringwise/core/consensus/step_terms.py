@@ -28,7 +28,7 @@ class StepTerms(NodeProtocol):
         slot = bucket.slot_of(waiting.key)
         is_several = waiting.step.is_several
         waiting.sink = self.shown(waiting.step, waiting.sink)
-        waiting.call = None
+        waiting.barrier = None
         waiting.decides = True
         waiting.level = with_sync(waiting.asked, len(self._topology.owners[slot])) if is_several else SYNCED
         if converts_keys:

@@ -1,4 +1,4 @@
-"""What an owner has promised and accepted for the steps of each group (R12). acceptor.py answers the holders.
+"""What an owner has promised and accepted for the steps of each group (R12). acceptor.py answers the leaseholders.
 
     promised ─▶ accepted: its changes are *pending*, in a row of the log ─▶ *settled*: a majority has them as ordinary records
         ─▶ no owner can have changes pending that were dropped ─▶ forgotten (recovery.py)
@@ -9,9 +9,9 @@ Steps at local levels are agreed in a *lane* of their own, because a majority in
 Invariants
 * The keys of a linearizable step (R7) are *guarded* while it is open: they take no plain SET.
 * A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
-* Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
-  holder's own node needs no such row, because it logs the changes before anybody else gets them.
-* A grant brings a promise only while no step is open. So a holder that proposes nothing can withdraw it without a trace.
+* Before a leaseholder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
+  leaseholder's own node needs no such row, because it logs the changes before anybody else gets them.
+* A grant brings a promise only while no step is open. So a leaseholder that proposes nothing can withdraw it without a trace.
 * A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
 """
 
@@ -34,7 +34,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.ballots import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.local.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, row_keys_in
@@ -59,8 +59,8 @@ class GroupVotes(Struct, eq=False, gc=False):
     scope: int  # of their levels (R10)
     promised: bytes
     used_ms: float = 0.0
-    asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
-    near: bytes = NO_BALLOT  # the same, of a holder in this data centre
+    asked: bytes = NO_BALLOT  # the greatest ballot of a leaseholder that has asked this owner
+    near: bytes = NO_BALLOT  # the same, of a leaseholder in this data centre
     accepted: bytes = NO_BALLOT
     settled: bytes = NO_BALLOT
     changes: bytes = b""  # a chunk, while they are pending
@@ -73,14 +73,14 @@ class GroupVotes(Struct, eq=False, gc=False):
     row_key: bytes = b""  # of that row
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
     is_row_open: bool = False
-    may_change: bool = False  # the holder of an open step may propose changes
+    may_change: bool = False  # the leaseholder of an open step may propose changes
     is_synced: bool = False  # it has had a linearizable step
     guarded: set[bytes] | None = None  # the row keys that such steps have used, until none is open
     used: tuple[list[bytes], ...] | None = ()  # the row keys in the prepares of the open step; None after a start
 
     @property
     def is_open(self) -> bool:
-        """Whether a holder has begun a step, of whose end this owner has not heard."""
+        """Whether a leaseholder has begun a step, of whose end this owner has not heard."""
         return self.asked > self.settled
 
     @property
@@ -96,8 +96,8 @@ def other_scope(scope: int) -> int:
     return EVERYWHERE if scope == LOCAL else LOCAL
 
 
-def marked_in(changes: bytes) -> Iterable[bytes]:
-    """The row keys of those with the mark of a linearizable key."""
+def flagged_in(changes: bytes) -> Iterable[bytes]:
+    """The row keys of those with the linearizable flag."""
     chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
     return compress(chunk.row_keys, map(is_linearizable, chunk.records))
 
@@ -110,10 +110,10 @@ class _AllNames:
 class VoteTable(NodeProtocol):
     """The part of `StepAcceptor` that remembers and logs its votes."""
 
-    def __init__(self, shared: SharedState, reservations: Reservations) -> None:
+    def __init__(self, shared: SharedState, granter: Granter) -> None:
         super().__init__(shared)
         self._slot = slot_of(STEPS)  # The rows lie there.
-        self.reservations = reservations
+        self.granter = granter
         self.groups: dict[bytes, GroupVotes] = {}  # by lane
         self.joint = JointVotes(shared)
         self._joint_votes = self.joint.all  # Hot paths first test whether there are any.
@@ -125,7 +125,7 @@ class VoteTable(NodeProtocol):
         self.looking: set[bytes] = set()
         # Transactions check groups since these times, the oldest first. No group that was used since is forgotten.
         self.checks: dict[object, float] = {}
-        reservations.open_groups = _AllNames()  # until the rows are loaded
+        granter.open_groups = _AllNames()  # until the rows are loaded
         shared.pending_rows.begin_loading()
         self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (recovery.py)
         self.got_groups = Signal()  # after it had none
@@ -151,7 +151,7 @@ class VoteTable(NodeProtocol):
             self.load()
 
     def is_open(self, name: bytes) -> bool:
-        return name in self.reservations.open_groups
+        return name in self.granter.open_groups
 
     def lanes(self, name: bytes) -> list[GroupVotes]:
         self._separate(name)
@@ -172,7 +172,7 @@ class VoteTable(NodeProtocol):
         return [each.slot for each in self.groups.values()] + self.pending_slots() if self.is_loaded else None
 
     def keys_in_use(self) -> list[bytes] | None:
-        """The row keys of the open steps, as far as their holders have told them; None if a start has lost some."""
+        """The row keys of the open steps, as far as their leaseholders have told them; None if a start has lost some."""
         groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]
         if not self.is_loaded or any(each.used is None for each in groups):
             return None
@@ -274,7 +274,7 @@ class VoteTable(NodeProtocol):
         """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
         ballot `settled`."""
         # hot path
-        if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
+        if name in self.granter.open_groups or name + LOCAL_LANE in self.groups:
             return False
         if (group := self.votes_on(name)) is None:
             return ballot > self._floor
@@ -333,7 +333,7 @@ class VoteTable(NodeProtocol):
         return group
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
-        """The holder has proposed nothing under a ballot that came with its grant, and never will."""
+        """The leaseholder has proposed nothing under a ballot that came with its grant, and never will."""
         if (group := self.votes_on(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
             self._end_step(group)
@@ -365,7 +365,7 @@ class VoteTable(NodeProtocol):
             self.got_groups.notify()
         vote = self.joint.begin(proposal, groups)
         self._open.update(vote.groups)
-        # R21: a lone voter checks the reads before the holder accepts, so readers wait from now on.
+        # R21: a lone voter checks the reads before the leaseholder accepts, so readers wait from now on.
         self._pending_groups.update({each.name: each.intent or b"" for each in groups})
         self.note_ballot(ballot)
         if ballot > self._ceiling.accepted:
@@ -407,7 +407,7 @@ class VoteTable(NodeProtocol):
     def forget_all(self, vote: JointVote) -> None:
         """A group that is in use keeps its ballot."""
         # hot path
-        for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.reservations.names)):
+        for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.granter.names)):
             self._copy_settled(name)
         self._floor = max(self._floor, vote.proposal.ballot)
         self.joint.drop(vote)
@@ -528,7 +528,7 @@ class VoteTable(NodeProtocol):
         return self._store.losses.covers(self._slot, row_key_of(lane))
 
     def _end_loading(self) -> None:
-        if not self._ceiling.row and self._is_row_lost(b""):  # ballots follow the clocks of their holders
+        if not self._ceiling.row and self._is_row_lost(b""):  # ballots follow the clocks of their leaseholders
             latest = self._clock.last + stamp_at(self._config.max_clock_offset_ms) + CEILING_LEAD
             self._ceiling.accepted = ballot_of(latest, self._dots.prefix)
         self._floor = self._ceiling.accepted
@@ -538,10 +538,10 @@ class VoteTable(NodeProtocol):
             if group.is_row_open:  # the ballot may have been any below the ceiling
                 group.asked = group.near = max(group.asked, self._floor)
                 group.used = None
-            if marked := [*marked_in(group.changes)]:
-                self._guard(group, marked)
+            if flagged := [*flagged_in(group.changes)]:
+                self._guard(group, flagged)
         self._open.update(group.name for group in self.groups.values() if group.is_open)
-        self.reservations.open_groups = self._open
+        self.granter.open_groups = self._open
         self._shared.pending_rows.end_loading()
         early = self._early or []
         self._early = None

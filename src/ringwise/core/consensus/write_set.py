@@ -11,7 +11,7 @@ from ringwise.core.consistency import SYNCED, without_fallbacks
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.linearizable import has_mark
+from ringwise.core.data.merging.linearizable import has_linearizable_flag
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Flushed
 from ringwise.core.local.proposals import Proposals
@@ -44,7 +44,7 @@ class WriteSet:
         reads = self._reads
         rows = []
         for key in paced_if_many(used):
-            after = self._keys.with_tombstone(reads.drafts[key.key])
+            after = self._keys.with_tombstone(reads.working_copies[key.key])
             self._afters.append((key, after))
             if after is key.record:
                 continue
@@ -95,7 +95,7 @@ class WriteSet:
         self.is_writing = True
         self.may_take_effect = bool(self.proposed or reads.pending)
         level = without_fallbacks(self._queue.lease.level)
-        if reads.pending and any(has_mark(after) for _, after in self._afters):
+        if reads.pending and any(has_linearizable_flag(after) for _, after in self._afters):
             level = SYNCED
         for key, _ in self._afters:  # The step is settled only when owners have it, and a fallback node may be faster.
             key.level = level

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import STRONG
 from ringwise.core.errors import Failure
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.read import ReadCoordinator
@@ -42,18 +42,16 @@ class _Reader(Sink):
 
 
 class ExpiryReads(NodeProtocol):
-    def __init__(
-        self, shared: SharedState, reads: ReadCoordinator, updates: Updates, reservations: Reservations
-    ) -> None:
+    def __init__(self, shared: SharedState, reads: ReadCoordinator, updates: Updates, granter: Granter) -> None:
         super().__init__(shared)
         self._reads = reads
         self._updates = updates
-        self._reserved = reservations.names
+        self._leased = granter.names
 
     def may_be_in_step(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether its group is reserved at this node, or any node has just told of a long step in its slot (B6)."""
+        """Whether its group is leased at this node, or any node has just told of a long step in its slot (B6)."""
         busy_ms = self._shared.long_steps.since_ms(bucket.slot_of(key), -inf)
-        return busy_ms > self._now.now_ms - self._timeout_ms or bucket.row_key(bucket.group_of(key)) in self._reserved
+        return busy_ms > self._now.now_ms - self._timeout_ms or bucket.row_key(bucket.group_of(key)) in self._leased
 
     def read(self, bucket: Bucket, key: bytes, then: Then) -> None:
         if self.may_be_in_step(bucket, key):

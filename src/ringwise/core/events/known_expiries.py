@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from ringwise.core.data.merging.lifetime import LINGER_MS, NEVER
 
-LATE_MS = LINGER_MS + 5_000  # the index of deaths may have a key so long after its end
+LATE_MS = LINGER_MS + 5_000  # the expiry index may have a key so long after its end
 
 
 class KnownExpiries:

@@ -24,10 +24,10 @@ from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, Step, step_of
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.messages import ForwardedWrite
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.routes import Routes
@@ -42,18 +42,18 @@ class _AnnouncedOperation(Step, kw_only=True):
     announcement: Announcement
     step: Step
 
-    def run(self, draft: Draft) -> bytes | None:
+    def run(self, working_copy: WorkingCopy) -> bytes | None:
         kind = KINDS[self.kind]
         announcement = self.announcement
         announcement.begin()
-        if (before := kind.look(record := draft.record, draft.wall_ms)) is None:
+        if (before := kind.look(record := working_copy.record, working_copy.wall_ms)) is None:
             announcement.finds_absent(self.key, record)
         else:
-            announcement.finds_present(self.key, record, draft.wall_ms)
-        outcome = self.step.run(draft)
-        after = kind.look_after(record, draft.record, draft.wall_ms)
+            announcement.finds_present(self.key, record, working_copy.wall_ms)
+        outcome = self.step.run(working_copy)
+        after = kind.look_after(record, working_copy.record, working_copy.wall_ms)
         announcement.add(self.key, kind.events(before, after))
-        announcement.leaves(self.key, after, draft.wall_ms)
+        announcement.leaves(self.key, after, working_copy.wall_ms)
         return outcome
 
 

@@ -6,7 +6,7 @@ An owner confirms the lease after a majority has the write, in one of two ways:
 * It has exactly the written record. Then it ends the grant of any other leaseholder, which may have read before.
 
 With three owners, the granting owner's acknowledgement of the write says the first. In all other cases, the owners are asked.
-tests/core/leases/test_late_holder_model.py checks these rules.
+tests/core/leases/test_late_leaseholder_model.py checks these rules.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.errors import Failure, Overtaken, UnknownOutcome
-from ringwise.core.leases.granter import Reservations
-from ringwise.core.leases.holder import Lease
+from ringwise.core.leases.acquirer import Lease
+from ringwise.core.leases.granter import Granter
 from ringwise.core.leases.poll import Poll, Polls
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import Answer, Vouch, Vouched, encode
+from ringwise.core.peers.messages import Answer, ConfirmLease, ConfirmReply, encode
 
 Then: TypeAlias = Callable[[Failure | None], None]
 
@@ -40,7 +40,7 @@ class _Write(NamedTuple):
 class Fences(NodeProtocol):
     """Finds out whether the leases of this node have outlasted their writes."""
 
-    def __init__(self, shared: SharedState, polls: Polls, local: Reservations) -> None:
+    def __init__(self, shared: SharedState, polls: Polls, local: Granter) -> None:
         super().__init__(shared)
         self._polls = polls
         self._local = local
@@ -74,20 +74,20 @@ class Fences(NodeProtocol):
 class _Question(Poll):
     """Asks the owners about one write."""
 
-    def __init__(self, polls: Polls, lease: Lease, local: Reservations, checksum: bytes, then: Then) -> None:
+    def __init__(self, polls: Polls, lease: Lease, local: Granter, checksum: bytes, then: Then) -> None:
         super().__init__(polls, lease.slot, lease.level)
-        question = Vouch(self.id, lease.slot, lease.row_key, checksum)
+        question = ConfirmLease(self.id, lease.slot, lease.row_key, checksum)
         self.frame = encode(question)
         self._then = then
         if self.replicas.is_majority([lease.peer, *self._peers.up(self.replicas.writers)]):
             self.ask(lease.owners)
         else:  # Some owners that count as late have just acknowledged the write.
             self.ask(filter(self.replicas.has_vote, self.replicas.writers), even_late=True)
-        self.note(lease.peer, local.vouch(lease.peer, question))
+        self.note(lease.peer, local.confirm_lease(lease.peer, question))
 
     def answer(self, link: Link, message: Answer) -> None:
         self._peers.answered(link.peer, self.id)
-        self.note(link.peer, isinstance(message, Vouched) and message.vouches)
+        self.note(link.peer, isinstance(message, ConfirmReply) and message.confirms)
 
     def end(self, is_won: bool) -> None:
         kind = Overtaken if False in self.answers.values() else UnknownOutcome

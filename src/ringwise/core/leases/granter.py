@@ -1,13 +1,13 @@
-"""An owner's part in reservations (R11): one coordinator at a time holds a key, and the others wait in their order.
+"""An owner's part in leases (R11): one coordinator at a time holds a key, and the others wait in their order.
 
-    Reserve ─▶ is the key free? ─ yes ─▶ Granted, with the checksum of the record
-                                └ no ─▶ queued, until the holder releases it, its link breaks, or a request timeout has passed
+    AcquireLease ─▶ is the key free? ─ yes ─▶ Granted, with the checksum of the record
+                                     └ no ─▶ queued, until a release, a broken link to the leaseholder, or a request timeout
 
-Reservations are in memory only. If one ends early, two updates may run at once, and at most one succeeds (fence.py).
-A grant may bring the promise of a ballot, which saves the holder its prepare (R12). Releases and grants carry the sender's
-stamp, so the clock of each holder is past that of the one before.
+Leases are in memory only. If one ends early, two updates may run at once, and at most one succeeds (fence.py).
+A grant may bring the promise of a ballot, which saves the leaseholder its prepare (R12). Releases and grants carry the sender's
+stamp, so the clock of each leaseholder is past that of the one before.
 
-Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key. The part of a
+Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key. The participant of a
 transaction (R17) is no such turn: it never queues, and the requests of its own node wait for it as all others do.
 """
 
@@ -32,7 +32,7 @@ from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
+from ringwise.core.peers.messages import AcquireLease, ConfirmLease, ConfirmReply, Granted, NodeId, encode
 
 IS_LINEARIZABLE = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
@@ -40,7 +40,7 @@ IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
 # For so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent.
 SLOW_DISK_MS = 5_000
-BULK_ID = 2**63  # of the part of a transaction: above that of any request, so that no release ends it
+BULK_ID = 2**63  # of the participant of a transaction: above that of any request, so that no release ends it
 
 
 class Votes(Protocol):
@@ -68,25 +68,25 @@ class Asker(Protocol):
 
 @dataclass(eq=False, slots=True)
 class _Remote:
-    reservations: Reservations
+    granter: Granter
     link: Link
     peer: NodeId
     id: int
     epoch: int
     ballot: bytes
-    compared: dict[bytes, bytes]  # this and the next two as in `Reserve`
+    compared: dict[bytes, bytes]  # this and the next two as in `AcquireLease`
     synced: Container[bytes]
     receipts: dict[bytes, bytes]
 
     def granted(self, slot: int, row_key: bytes) -> None:
-        self.reservations.tell(self, slot, row_key)
+        self.granter.tell(self, slot, row_key)
 
     def lapse(self) -> None:
-        self.reservations.note_lapse(self)
+        self.granter.note_lapse(self)
 
 
-class Reservations(NodeProtocol):
-    """The keys that are reserved at this owner."""
+class Granter(NodeProtocol):
+    """The keys that are leased at this owner."""
 
     votes: Votes
     on_hidden_set: Callable[[int, bytes, bytes, bytes], None]  # gets slot, row key, the SET, and what has hidden it
@@ -96,35 +96,36 @@ class Reservations(NodeProtocol):
         self._eviction = eviction
         self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # no other run has it
         self._lapsed: dict[NodeId, _Remote] = {}  # the last request of each node that has lost a grant
-        self._holders: dict[bytes, tuple[Asker, int, float]] = {}  # by row key: with slot and time, the oldest first
-        self.names = self._holders.keys()
+        # by row key: with slot and time, the oldest first
+        self._leaseholders: dict[bytes, tuple[Asker, int, float]] = {}
+        self.names = self._leaseholders.keys()
         self._queues: dict[bytes, dict[NodeId, Asker]] = {}
-        # Keys whose last holder has written another record than this node has, so its write may be on the way: since when,
+        # Keys whose last leaseholder has written another record than this node has, so its write may be on the way: since when,
         # and the checksum of that record, if it has told one.
         self._doubted: dict[bytes, tuple[float, bytes | None]] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
-        # By row key, the oldest first: the last plain SET that came while it was reserved, when, and who held it.
+        # By row key, the oldest first: the last plain SET that came while it was leased, when, and who held it.
         self._sets: dict[bytes, tuple[bytes, float, Asker | None]] = {}
         self.with_sets = self._sets.keys()  # the row keys that have such a SET
         self.ended_early = 0
         self._slow_sync_ms = -inf  # when a promise has last waited long for the disk
-        self._lapsing = b""  # the name whose reservation is just ending early
+        self._lapsing = b""  # the name whose lease is just ending early
         self.open_groups: Container[bytes] = ()  # their names (consensus/vote_table.py)
         self._timer = self._timers.add(self._expire)
         self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
         self._turn.on(turn_end.GRANTS, self._tell_all)
 
-    def holder_of(self, row_key: bytes) -> NodeId:
+    def leaseholder_of(self, row_key: bytes) -> NodeId:
         """Of the key, or of its group; b"" if it is free."""
-        holder = self._holders.get(group_row(row_key))
-        return holder[0].peer if holder else b""
+        leaseholder = self._leaseholders.get(group_row(row_key))
+        return leaseholder[0].peer if leaseholder else b""
 
     def note_sets(self, row_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         for row_key, record in zip(row_keys, records, strict=True):
-            if holder := self._holders.get(group_row(row_key)):
+            if leaseholder := self._leaseholders.get(group_row(row_key)):
                 self._sets.pop(row_key, None)
-                self._sets[row_key] = record, self._now.now_ms, holder[0]
+                self._sets[row_key] = record, self._now.now_ms, leaseholder[0]
 
     def note_set_elsewhere(self, row_key: bytes, record: bytes) -> None:
         """Notes a SET that another owner has named in its vote, unless a later SET has come here."""
@@ -140,24 +141,24 @@ class Reservations(NodeProtocol):
 
     def has_held_since_set(self, peer: NodeId, row_key: bytes) -> bool:
         """Whether the node holds a key of `with_sets`, and got it before that SET came."""
-        holder = self._holders.get(group_row(row_key))
-        return holder is not None and holder[0].peer == peer and holder[0] is self._sets[row_key][2]
+        leaseholder = self._leaseholders.get(group_row(row_key))
+        return leaseholder is not None and leaseholder[0].peer == peer and leaseholder[0] is self._sets[row_key][2]
 
     def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
-        return name in self._holders and self._holders[name][0].peer != peer
+        return name in self._leaseholders and self._leaseholders[name][0].peer != peer
 
-    def after_holder(self, row_key: bytes, then: Callable[[], None]) -> None:
-        """Calls `then` between the present holder of the key and the next one."""
+    def after_leaseholder(self, row_key: bytes, then: Callable[[], None]) -> None:
+        """Calls `then` between the present leaseholder of the key and the next one."""
         self._between.setdefault(group_row(row_key), []).append(then)
         self._want(slot_of_row(row_key))
 
-    def if_holder_lapses(self, row_key: bytes, then: Callable[[], None]) -> None:
-        """Calls `then` before the next holder, but only if the present reservation ends without a release."""
+    def if_lease_lapses(self, row_key: bytes, then: Callable[[], None]) -> None:
+        """Calls `then` before the next leaseholder, but only if the present lease ends without a release."""
         name = group_row(row_key)
-        self.after_holder(row_key, lambda: then() if name == self._lapsing else None)
+        self.after_leaseholder(row_key, lambda: then() if name == self._lapsing else None)
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
-        """Calls `then`, now or later, when the node should not keep the reservation of a grouped bucket any longer (R12)."""
+        """Calls `then`, now or later, when the node should not keep the lease of a grouped bucket any longer (R12)."""
         if self.may_keep(peer, name):
             self._kept[slot] = then
         else:
@@ -165,8 +166,12 @@ class Reservations(NodeProtocol):
 
     def may_keep(self, peer: NodeId, name: bytes) -> bool:
         """Returns whether the node holds the key, and nobody waits for it."""
-        holder = self._holders.get(name)
-        return holder is not None and holder[0].peer == peer and not (self._queues.get(name) or name in self._between)
+        leaseholder = self._leaseholders.get(name)
+        return (
+            leaseholder is not None
+            and leaseholder[0].peer == peer
+            and not (self._queues.get(name) or name in self._between)
+        )
 
     def _want(self, slot: int) -> None:
         if slot in self._kept:
@@ -175,7 +180,7 @@ class Reservations(NodeProtocol):
     def has_older(self) -> bool:
         """Whether a key is held under an older topology, so that a new owner must not copy it yet (T4)."""
         changed = self._topology.changed
-        return any(asker.epoch < changed[slot] for asker, slot, _ in self._holders.values())
+        return any(asker.epoch < changed[slot] for asker, slot, _ in self._leaseholders.values())
 
     def checksum(self, row_key: bytes, record: bytes | None) -> bytes | None:
         """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
@@ -190,90 +195,93 @@ class Reservations(NodeProtocol):
                 return EVICTED
         return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
-    def reserve(self, asker: Asker, slot: int, row_key: bytes) -> bool:
+    def acquire(self, asker: Asker, slot: int, row_key: bytes) -> bool:
         """Returns whether the asker holds the key at once."""
         # hot path
-        if row_key in self._holders:
-            holder = self._holders[row_key]
-            if holder[0].peer != asker.peer or holder[0].id == BULK_ID:
+        if row_key in self._leaseholders:
+            leaseholder = self._leaseholders[row_key]
+            if leaseholder[0].peer != asker.peer or leaseholder[0].id == BULK_ID:
                 self._queues.setdefault(row_key, {})[asker.peer] = asker
                 self._want(slot)
                 return False
-            if holder[0].id > asker.id:  # a frame that came late
+            if leaseholder[0].id > asker.id:  # a frame that came late
                 return False
-            del self._holders[row_key]
-        self._holders[row_key] = asker, slot, self._now.now_ms
+            del self._leaseholders[row_key]
+        self._leaseholders[row_key] = asker, slot, self._now.now_ms
         if not self._timer.is_set:
             self._timer.after(self._timeout_ms)
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
-        """Ends a node's reservation, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b""."""
+        """Ends a node's lease, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b""."""
         # hot path
-        holder = self._holders.get(row_key)
-        if holder is not None and holder[0].peer == peer and holder[0].id <= upto:
+        leaseholder = self._leaseholders.get(row_key)
+        if leaseholder is not None and leaseholder[0].peer == peer and leaseholder[0].id <= upto:
             if written:
                 if row_key in self._doubted:
                     del self._doubted[row_key]
-                if peer != self._peers.me and (self._store.find(holder[1], row_key) or b"")[CHECKSUM] != written:
+                if peer != self._peers.me and (self._store.find(leaseholder[1], row_key) or b"")[CHECKSUM] != written:
                     self._doubted[row_key] = self._now.now_ms, written
             if row_key in self._queues or row_key in self._between:
                 self._end(row_key)
             else:
-                del self._holders[row_key]
+                del self._leaseholders[row_key]
         elif (waiting := self._queues.get(row_key, {}).get(peer)) is not None and waiting.id <= upto:
             del self._queues[row_key][peer]
 
     def is_free(self, name: bytes) -> bool:
-        """Whether nobody holds it, and no holder that has lost it may still write."""
-        return name not in self._holders and (name not in self._doubted or self._doubted[name][1] is not None)
+        """Whether nobody holds it, and no leaseholder that has lost it may still write."""
+        return name not in self._leaseholders and (name not in self._doubted or self._doubted[name][1] is not None)
 
-    def slots_awaiting(self, holders: Container[Asker]) -> list[int]:
+    def slots_awaiting(self, leaseholders: Container[Asker]) -> list[int]:
         """Returns the slots in which a request waits for one of these."""
-        awaited = [self._holders[name] for name in (*self._queues, *self._between) if name in self._holders]
-        return sorted({slot for asker, slot, _ in awaited if asker in holders})
+        awaited = [self._leaseholders[name] for name in (*self._queues, *self._between) if name in self._leaseholders]
+        return sorted({slot for asker, slot, _ in awaited if asker in leaseholders})
 
     def lapse(self, asker: Asker, names: Iterable[bytes]) -> None:
-        self._end_early([(name, held) for name in names if (held := self._holders.get(name)) and held[0] is asker])
+        self._end_early([(name, held) for name in names if (held := self._leaseholders.get(name)) and held[0] is asker])
 
     def is_locked_here(self, name: bytes) -> bool:
-        """By the part of a transaction at this node."""
-        return (holder := self._holders.get(name)) is not None and (holder[0].peer, holder[0].id) == (
+        """By the participant of a transaction at this node."""
+        return (leaseholder := self._leaseholders.get(name)) is not None and (
+            leaseholder[0].peer,
+            leaseholder[0].id,
+        ) == (
             self._peers.me,
             BULK_ID,
         )
 
     def lock(self, asker: Asker, groups: Iterable[messages.BulkGroup]) -> None:
-        """Reserves the free ones among these groups for the part of a transaction."""
+        """Leases the free ones among these groups for the participant of a transaction."""
         # hot path
-        holders = self._holders
+        leaseholders = self._leaseholders
         now_ms = self._now.now_ms
-        holders.update({each.name: (asker, each.slot, now_ms) for each in groups if each.name not in holders})
+        leaseholders.update({each.name: (asker, each.slot, now_ms) for each in groups if each.name not in leaseholders})
         if not self._timer.is_set:
             self._timer.after(self._timeout_ms)
 
     def unlock(self, asker: Asker, names: Iterable[bytes]) -> None:
         # hot path
-        holders = self._holders
+        leaseholders = self._leaseholders
         for name in names:
-            if name in holders and holders[name][0] is asker:
+            if name in leaseholders and leaseholders[name][0] is asker:
                 if name in self._queues or name in self._between:
                     self._end(name)
                 else:
-                    del holders[name]
+                    del leaseholders[name]
 
     def _end(self, row_key: bytes) -> None:
-        _, slot, _ = self._holders.pop(row_key)
+        _, slot, _ = self._leaseholders.pop(row_key)
         for then in self._between.pop(row_key, ()):
             then()
         if queue := self._queues.pop(row_key, None):
             asker = queue.pop(next(iter(queue)))
             self._queues[row_key] = queue
-            self._holders[row_key] = asker, slot, self._now.now_ms
+            self._leaseholders[row_key] = asker, slot, self._now.now_ms
             asker.granted(slot, row_key)
 
-    def receive(self, link: Link, message: Reserve) -> None:
-        """The answer waits for no holder, so that contention never looks like a late peer."""
+    def receive(self, link: Link, message: AcquireLease) -> None:
+        """The answer waits for no leaseholder, so that contention never looks like a late peer."""
         # hot path
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
@@ -303,7 +311,7 @@ class Reservations(NodeProtocol):
         for row_key, slot in () if refused else message.slots.items():
             if is_older and (topology.changed[slot] > message.epoch or row_key[:BUCKET_BYTES] not in self._live):
                 refused = messages.STALE
-            elif self.reserve(asker, slot, row_key):
+            elif self.acquire(asker, slot, row_key):
                 if (checksum := self.checksum(row_key, self._store.find(slot, row_key))) is None:
                     self.tell(asker, slot, row_key)
                 else:
@@ -315,7 +323,7 @@ class Reservations(NodeProtocol):
         # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
         for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
-            slot = self._holders[name][1]
+            slot = self._leaseholders[name][1]
             row_key = asker.compared[name]
             is_synced = name in asker.synced
             record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, row_key)
@@ -366,32 +374,34 @@ class Reservations(NodeProtocol):
 
     def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
         """Without a term if one of the grants has ended meanwhile."""
-        holds_all = all(row_key in self._holders and self._holders[row_key][0] is asker for row_key in checksums)
+        holds_all = all(
+            row_key in self._leaseholders and self._leaseholders[row_key][0] is asker for row_key in checksums
+        )
         self._grant(asker, Granted(asker.id, checksums, 0, self._clock.last, self.term if holds_all else 0, {}))
 
     def renew(self, peer: NodeId, row_key: bytes) -> bool:
         """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""
-        holder = self._holders.get(row_key)
-        if holder is None or holder[0].peer != peer or holder[0].id == BULK_ID:
+        leaseholder = self._leaseholders.get(row_key)
+        if leaseholder is None or leaseholder[0].peer != peer or leaseholder[0].id == BULK_ID:
             return False
-        self._holders[row_key] = *self._holders.pop(row_key)[:2], self._now.now_ms
-        asker, lapsed = holder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again
+        self._leaseholders[row_key] = *self._leaseholders.pop(row_key)[:2], self._now.now_ms
+        asker, lapsed = leaseholder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again
         return not (isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id)
 
-    def vouch(self, peer: NodeId, question: Vouch) -> bool:
+    def confirm_lease(self, peer: NodeId, question: ConfirmLease) -> bool:
         """Whether no other update of the key can succeed without the write of this node."""
         if self.renew(peer, question.row_key):
             return True
         record = self._store.find(question.slot, question.row_key)
         if not record or record[CHECKSUM] != question.written or question.row_key in self.open_groups:
             return False
-        if (holder := self._holders.get(question.row_key)) is not None:
-            self._end_early([(question.row_key, holder)])
+        if (leaseholder := self._leaseholders.get(question.row_key)) is not None:
+            self._end_early([(question.row_key, leaseholder)])
         return True
 
-    def answer_vouch(self, link: Link, message: Vouch) -> None:
+    def answer_confirmation(self, link: Link, message: ConfirmLease) -> None:
         if message.written:
-            self._peers.post(link, encode(Vouched(message.id, self.vouch(link.peer, message))))
+            self._peers.post(link, encode(ConfirmReply(message.id, self.confirm_lease(link.peer, message))))
         else:
             self.renew(link.peer, message.row_key)
 
@@ -404,15 +414,16 @@ class Reservations(NodeProtocol):
     def link_down(self, peer: NodeId) -> None:
         for queue in self._queues.values():
             queue.pop(peer, None)
-        self._end_early([item for item in self._holders.items() if item[1][0].peer == peer])
+        self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
         """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
         late_ms = self._now.now_ms - self._timeout_ms
-        if self._holders:
-            old = [*takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())]
-            for name in [name for name, holder in old if holder[0].id == BULK_ID]:  # These share a lease of their own.
-                self._holders[name] = *self._holders.pop(name)[:2], self._now.now_ms
+        if self._leaseholders:
+            old = [*takewhile(lambda item: item[1][2] <= late_ms, self._leaseholders.items())]
+            # These share a lease of their own.
+            for name in [name for name, leaseholder in old if leaseholder[0].id == BULK_ID]:
+                self._leaseholders[name] = *self._leaseholders.pop(name)[:2], self._now.now_ms
             self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
         for row_key, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
             del self._doubted[row_key]
@@ -422,25 +433,25 @@ class Reservations(NodeProtocol):
             next((each[0] for each in self._doubted.values()), inf),
             next((each[1] for each in self._sets.values()), inf),
         ]
-        for row_key, (_, _, at_ms) in self._holders.items():
+        for row_key, (_, _, at_ms) in self._leaseholders.items():
             times_ms.append(at_ms if at_ms > late_ms else self._renewed_ms(row_key))
             if at_ms > late_ms:
                 break
         return min(times_ms) + self._timeout_ms
 
     def _renewed_ms(self, name: bytes) -> float:
-        """B6: a busy slot renews an exclusion, whose holder may be waiting for the long step. It does not renew the reservation
+        """B6: a busy slot renews a mutex, whose leaseholder may be waiting for the long step. It does not renew the lease
         of a key, because the long step may be waiting for that."""
-        _, slot, at_ms = self._holders[name]
-        is_exclusion = len(name) > KEY_AT and not key_of(name)
-        return self._long_steps.since_ms(slot, at_ms) if is_exclusion else at_ms
+        _, slot, at_ms = self._leaseholders[name]
+        is_mutex = len(name) > KEY_AT and not key_of(name)
+        return self._long_steps.since_ms(slot, at_ms) if is_mutex else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
-        for row_key, holder in held:
-            if self._holders.get(row_key) is holder:
+        for row_key, leaseholder in held:
+            if self._leaseholders.get(row_key) is leaseholder:
                 self.ended_early += 1
-                holder[0].lapse()
-                if holder[0].id != BULK_ID:  # A transaction writes only what is chosen.
+                leaseholder[0].lapse()
+                if leaseholder[0].id != BULK_ID:  # A transaction writes only what is chosen.
                     self._doubted[row_key] = self._doubted.get(row_key, (self._now.now_ms,))[0], None
                 self._lapsing = row_key
                 self._end(row_key)

@@ -1,6 +1,6 @@
-"""A *poll*: the holder of a reservation asks the owners one question, until a majority has said yes (R11, R12).
+"""A *poll*: a leaseholder asks the owners one question, until a majority has said yes (R11, R12).
 
-It asks those that have granted the reservation. If one of them says no, is lost or is slow, it asks all. The
+It asks those that have granted the lease. If one of them says no, is lost or is slow, it asks all. The
 prepares and accepts that a turn has for one owner share a frame.
 """
 

@@ -381,7 +381,7 @@ class Store(Protocol):
         """Returns, by slot, how much of the counted size belongs to these expired keys."""
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
-        """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""
+        """Finds records in the expiry index (S9). They may have been replaced meanwhile. Ask one question at a time."""
 
     def remains(self, row_keys: Sequence[bytes]) -> list[Remains | None]:
         """Of the present records, as far as they were lately found dead. Their `record` is enough for `remove_many`."""

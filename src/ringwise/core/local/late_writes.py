@@ -1,7 +1,7 @@
 """Keeps ordinary states that have met the record of a linearizable key, until the owners have agreed on them (V10).
 
-Fallback nodes, and owners that lack the mark, acknowledge ordinary writes. A marked record replaces such a state, or its owner
-refuses it. So the state gets a row of its own among the hints, and is handed over from there
+Fallback nodes, and owners that lack the linearizable flag, acknowledge ordinary writes. A flagged record replaces such a
+state, or its owner refuses it. So the state gets a row of its own among the hints, and is handed over from there
 (core/consensus/late_handover.py).
 
     key of the row    six zeros, in the place of an owner | checksum of the state | row key
@@ -18,7 +18,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.local.journal import Journal
 from ringwise.core.local.synced_log import SyncedLog
@@ -62,7 +62,7 @@ class LateWrites:
         ):
             return
         self._synced_log.note()
-        if merged is incoming and (not local or has_mark(local)):  # No ordinary state was here.
+        if merged is incoming and (not local or has_linearizable_flag(local)):  # No ordinary state was here.
             return
         for state in conversion.states_set_aside(merged, (local, incoming)):
             self.keep(row_key, state)

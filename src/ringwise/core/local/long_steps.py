@@ -1,7 +1,7 @@
 """Steps that run in slices (B6), and the slots in which they do.
 
 A node tells all members of its long steps, again and again. While a slot is *busy* so, no deadline runs for what has to wait for
-such a step: other steps, exclusions, and forwarded requests. If the node dies, hangs or is cut off, they run again.
+such a step: other steps, mutexes, and forwarded requests. If the node dies, hangs or is cut off, they run again.
 It also tells how slow it is, because requests about other slots may wait behind that work, unread.
 """
 

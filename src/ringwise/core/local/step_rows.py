@@ -15,7 +15,7 @@ from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import as_indexed, indexed_if_large
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside
 from ringwise.core.data.strings import patches
 from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
@@ -71,14 +71,14 @@ def with_change(record: bytes, change: bytes) -> bytes:
         return versions.merge(record, patches.rebuilt(record, change) or _as_replaced(record, change))
     if not record and deltas.is_delta(change):  # S7: the collection was evicted
         return record
-    if has_mark(change) and is_set_aside(record):  # V10: a reader must not miss what the step has not seen
+    if has_linearizable_flag(change) and is_set_aside(record):  # V10: a reader must not miss what the step has not seen
         return with_late(indexed_if_large(change), record)
     return versions.merge(record, indexed_if_large(change))
 
 
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
-    """The record with the dots of a patch whose base a SET has replaced; else b"". By them, the holder finds out that its steps
-    were finished (inquiry.py)."""
+    """The record with the dots of a patch whose base a SET has replaced; else b"". By them, the leaseholder finds out that
+    its steps were finished (inquiry.py)."""
     seen = versions.seen_dots(head := patches.head_in(patch))
     value = versions.newest(records.head_of(record))
     if value is None or seen.has(*value.dot) or patches.is_in(record, patch) or as_indexed(record) is not None:

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from ringwise.core.data.strings.pages import Edit
 from ringwise.core.errors import ValueTooLong
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.string_parts import Text, edit, old_string
+from ringwise.core.operations.working_copy import WorkingCopy
 
 GET, SET, INCRBY = range(3)
 WRAP, SAT, FAIL = range(3)  # what happens to a number that does not fit
@@ -71,12 +71,12 @@ def numbers_of(accesses: Iterable[Access]) -> list[int]:
     return [number for access in accesses for number in access]
 
 
-def change_bits(draft: Draft, bytes_max: int, *numbers: int) -> Sequence[int | None]:
+def change_bits(working_copy: WorkingCopy, bytes_max: int, *numbers: int) -> Sequence[int | None]:
     """Returns the result of each access. The string grows for each change, also for one that fails."""
     size = len(Access._fields)
     accesses = [Access(*numbers[at : at + size]) for at in range(0, len(numbers), size)]
     end = max(access.end for access in accesses if access.action != GET)
-    old, text = old_string(draft)
+    old, text = old_string(working_copy)
     if end > bytes_max:
         raise ValueTooLong(end, bytes_max)
     changed: dict[int, int] = {}  # bytes, by their place
@@ -93,5 +93,5 @@ def change_bits(draft: Draft, bytes_max: int, *numbers: int) -> Sequence[int | N
             edits.append((start, bytes(field)))
             changed.update(enumerate(field, start))
     if edits:
-        edit(draft, old, text, edits, bytes_max)
+        edit(working_copy, old, text, edits, bytes_max)
     return results

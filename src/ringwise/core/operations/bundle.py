@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 from msgspec import msgpack
 
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import BUNDLE, Arguments, Step
+from ringwise.core.operations.working_copy import WorkingCopy
 
 REPLIES_BYTES_MAX = 64 * 1024  # afterwards, no further command runs
 
@@ -35,16 +35,16 @@ class Bundle(Step, kw_only=True):
     def names(self) -> None:
         """It may be about any member."""
 
-    def run(self, draft: Draft) -> bytes:
+    def run(self, working_copy: WorkingCopy) -> bytes:
         replies = []
         size = 0
-        before = draft.whole()
+        before = working_copy.whole()
         try:
             for step in self.steps:
-                replies.append(reply := step.run(draft) or b"")
+                replies.append(reply := step.run(working_copy) or b"")
                 if (size := size + len(reply)) > REPLIES_BYTES_MAX:
                     break
         except BaseException:
-            draft.record = before  # after a failure, all run again one by one
+            working_copy.record = before  # after a failure, all run again one by one
             raise
         return msgpack.encode(replies)

@@ -38,7 +38,6 @@ from ringwise.core.data.types.or_map import (
 )
 from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.errors import OverLimit
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.hashes import hash_set
 from ringwise.core.operations.lists import list_store, list_store_entries
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
@@ -47,6 +46,7 @@ from ringwise.core.operations.sets import set_store
 from ringwise.core.operations.sorted_sets import score_set
 from ringwise.core.operations.streams import copied_rows, stream_store
 from ringwise.core.operations.strings import delete
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced
 
 COPIED_AT_ONCE = 5_000  # members: a few milliseconds
@@ -87,14 +87,14 @@ def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
     return [*pairs, msgspec.msgpack.encode(expiries)] if expiries else pairs
 
 
-def _place_fields(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
+def _place_fields(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
     """With expiries."""
     new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(_decode_expiries(values[-1]), AT_ONCE)]
-    store_all(draft, HASH, bytes_max, *values[:-1])
+    store_all(working_copy, HASH, bytes_max, *values[:-1])
     if len(new) > AT_ONCE:
-        in_parts(draft, new, lambda part: draft.write_each(part, ()))
+        in_parts(working_copy, new, lambda part: working_copy.write_each(part, ()))
     else:
-        draft.write_each(new, ())
+        working_copy.write_each(new, ())
 
 
 def _in_order(items: Iterable[T]) -> Iterator[T]:
@@ -102,29 +102,35 @@ def _in_order(items: Iterable[T]) -> Iterator[T]:
 
 
 def place(
-    draft: Draft, replaces: bool, bytes_max: int, expiry_ms: int, flags: int, content_type: bytes, *values: bytes
+    working_copy: WorkingCopy,
+    replaces: bool,
+    bytes_max: int,
+    expiry_ms: int,
+    flags: int,
+    content_type: bytes,
+    *values: bytes,
 ) -> bool:
     """COPY, RENAME, ZRANGESTORE and its kin: replaces everything that is known. Returns whether it has."""
-    if not replaces and draft.visible() is not None:
+    if not replaces and working_copy.visible() is not None:
         return False
     role = content_type.decode()
     is_collection = role.startswith("\0")
     if not values:
-        delete(draft)
+        delete(working_copy)
     elif role == sets.MEMBER:
-        set_store(draft, bytes_max, *values)
+        set_store(working_copy, bytes_max, *values)
     elif role == LIST.entry:
-        (list_store_entries if flags == WITH_POSITIONS else list_store)(draft, bytes_max, values)
+        (list_store_entries if flags == WITH_POSITIONS else list_store)(working_copy, bytes_max, values)
     elif role == STREAM.entry:
-        stream_store(draft, bytes_max, values)
+        stream_store(working_copy, bytes_max, values)
     elif role == HASH.entry and len(values) % 2:
-        _place_fields(draft, bytes_max, values)
+        _place_fields(working_copy, bytes_max, values)
     elif role in maps.KINDS:
-        store_all(draft, maps.KINDS[role], bytes_max, *values)
+        store_all(working_copy, maps.KINDS[role], bytes_max, *values)
     else:
-        draft.write(Write(values[0], role, flags, 0 if is_collection else expiry_ms))
+        working_copy.write(Write(values[0], role, flags, 0 if is_collection else expiry_ms))
     if is_collection and expiry_ms:
-        draft.expire(expiry_ms)
+        working_copy.expire(expiry_ms)
     return True
 
 
@@ -133,27 +139,31 @@ def read_context(record: bytes) -> bytes:
     return msgspec.msgpack.encode(versions.context_of(record))
 
 
-def forget(draft: Draft, context: bytes) -> None:
-    """RENAME: replaces the versions that were read by a tombstone, or by a mark if a tombstone would hide a later value."""
+def forget(working_copy: WorkingCopy, context: bytes) -> None:
+    """RENAME: replaces the versions that were read by a tombstone, or by a member tombstone if a tombstone would hide a
+    later value."""
     seen = msgspec.msgpack.decode(context, type=Context)
-    siblings = versions.living_versions(draft.record)
+    siblings = versions.living_versions(working_copy.record)
     later = unseen([*siblings], DotSet(seen))
-    state = as_indexed(draft.record)
+    state = as_indexed(working_copy.record)
     if len(later) == len(siblings) and (state is None or sift(state, Seen.by(seen)) == ([], False)):
         return
-    if any(is_value(each) and versions.is_live(each, draft.wall_ms) for each in later):
-        marks = [each for each in siblings if each.content_type == sets.MARK]
-        cut = sets.mark_value(marks)
-        draft.write(Write(cut, sets.MARK, context=versions.context_with_versions(seen, marks)))
+    if any(is_value(each) and versions.is_live(each, working_copy.wall_ms) for each in later):
+        tombstones = [each for each in siblings if each.content_type == sets.MEMBER_TOMBSTONE]
+        cut = sets.tombstone_value(tombstones)
+        working_copy.write(Write(cut, sets.MEMBER_TOMBSTONE, context=versions.context_with_versions(seen, tombstones)))
     else:
-        draft.write(Write(b"", tombstone=True, context=seen))
+        working_copy.write(Write(b"", tombstone=True, context=seen))
 
 
-def move_out(draft: Draft, context: bytes) -> None:
+def move_out(working_copy: WorkingCopy, context: bytes) -> None:
     """As `forget`. But after later increments it deletes everything, and the caller copies the record that it has found."""
-    if records.size_of(draft.record) > RECORD_BYTES_MAX:
+    if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)
-    forget(draft, read_context(draft.record) if has_later_increments(draft.record, context) else context)
+    forget(
+        working_copy,
+        read_context(working_copy.record) if has_later_increments(working_copy.record, context) else context,
+    )
 
 
 def has_later_increments(record: bytes, context: bytes) -> bool:
@@ -172,10 +182,16 @@ def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
     return filterfalse(sieve.takes, chain(state.others, few if are_left else all_versions(state)))
 
 
-def store_all(draft: Draft, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
+def store_all(working_copy: WorkingCopy, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
     if len(pairs) > AT_ONCE:
-        add = partial(hash_set, draft, bytes_max) if kind is HASH else partial(score_set, draft, bytes_max, 0)
-        in_parts(draft, pairs, lambda part: add(*part), lambda part: store_all(draft, kind, bytes_max, *part))
+        add = (
+            partial(hash_set, working_copy, bytes_max)
+            if kind is HASH
+            else partial(score_set, working_copy, bytes_max, 0)
+        )
+        in_parts(
+            working_copy, pairs, lambda part: add(*part), lambda part: store_all(working_copy, kind, bytes_max, *part)
+        )
         return
     payloads = dict(zip(pairs[::2], pairs[1::2], strict=True))
-    replace_all(draft, kind, bytes_max, [(kind.entry, maps.entry_of(*each)) for each in payloads.items()])
+    replace_all(working_copy, kind, bytes_max, [(kind.entry, maps.entry_of(*each)) for each in payloads.items()])

@@ -30,8 +30,8 @@ from ringwise.core.data.types.counter import (
 )
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
 from ringwise.core.hybrid_clock import stamp_above
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.field_expiry import end_with_last_field
+from ringwise.core.operations.working_copy import WorkingCopy
 
 SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
 _FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
@@ -47,34 +47,34 @@ class _Sum(Struct, gc=False):
     number: Number
     amount: Number
 
-    def write(self, draft: Draft) -> None:
+    def write(self, working_copy: WorkingCopy) -> None:
         total = self.amount
         counted = self.counted
-        actor = draft.dots.last_actor(draft.whole()) if counted else b""
+        actor = working_copy.dots.last_actor(working_copy.whole()) if counted else b""
         for each in counted:
             if each.actor == actor:
                 is_whole_sum = self.base is None and len(counted) == 1 and type(self.number) is int
                 total = self.number if is_whole_sum else add(total, number_of(amount_in(each.value)))
                 self.replaced.append(each)
         text = b"%d" % total if type(total) is int else amount_text(total)
-        draft.contribute(self.tag + text, self.replaced, draft.origin(actor, self.base, counted))
+        working_copy.contribute(self.tag + text, self.replaced, working_copy.origin(actor, self.base, counted))
 
 
-def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
+def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False) -> Number:
     """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none."""
     # hot path
     added = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount)
-    pending = draft.sum
+    pending = working_copy.sum
     if type(pending) is _Sum and type(pending.number) is int:
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
-    elif (pending := _begun_at_zero(draft.whole(), draft.wall_ms, added)) is not None:
+    elif (pending := _begun_at_zero(working_copy.whole(), working_copy.wall_ms, added)) is not None:
         is_in_range = type(added) is int and -INTEGER_MAX <= (total := pending.number + added) <= INTEGER_MAX
         pending.number = total if is_in_range else checked_sum(pending, added)
     else:
-        siblings, value = _number(draft)
-        leftovers = _leftovers(siblings, value, draft.wall_ms)
+        siblings, value = _number(working_copy)
+        leftovers = _leftovers(siblings, value, working_copy.wall_ms)
         pending = _Sum(value.tag, value.base, value.contributions, leftovers, checked_sum(value, added), added)
-    draft.sum = pending
+    working_copy.sum = pending
     return pending.number
 
 
@@ -96,43 +96,43 @@ def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
     return _Sum(NO_CUT, None, counted, [], number, amount)
 
 
-def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> bool:
+def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, counter: int) -> bool:
     """RW.INCR: a contribution of the client's session. Returns whether it has counted before.
 
     The client numbers its dots, so a repeated increment has the same dot. If two nodes write it at the same time, the versions
     differ in their stamps or bases. Both stay, and one of them is shown.
     """
     actor = session_actor(session)
-    record = draft.record
+    record = working_copy.record
     last = versions.last_counter(record, actor)
     if counter <= last:
         return True
     if counter > last + 1:
         raise SequenceGap(counter, last)
-    siblings, value = _number(draft)
-    record = draft.record  # which may have lost an expiry
+    siblings, value = _number(working_copy)
+    record = working_copy.record  # which may have lost an expiry
     if not last and sum(map(is_session, versions.seen_dots(record).vector)) >= SESSIONS_MAX:
         raise TooManySessions(SESSIONS_MAX)
     checked_sum(value, amount)
     total = amount + sum(int(amount_in(each.value)) for each in value.contributions if each.actor == actor)
-    replaced = [each for each in siblings if each.actor == actor] + _leftovers(siblings, value, draft.wall_ms)
-    origin = draft.origin(actor, value.base, value.contributions)
-    stamp = stamp_above(versions.max_stamp(record), draft.stamp or draft.clock.issue())
+    replaced = [each for each in siblings if each.actor == actor] + _leftovers(siblings, value, working_copy.wall_ms)
+    origin = working_copy.origin(actor, value.base, value.contributions)
+    stamp = stamp_above(versions.max_stamp(record), working_copy.stamp or working_copy.clock.issue())
     version = Sibling(actor, counter, stamp, 0, origin, CONTRIBUTION, False, value.tag + b"%d" % total)
-    draft.record = versions.with_session_version(record, version, covering(replaced))
+    working_copy.record = versions.with_session_version(record, version, covering(replaced))
     return False
 
 
-def _number(draft: Draft) -> tuple[list[Sibling], VisibleValue]:
+def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
     """The versions of the key, and the value to add to. Raises WrongType."""
-    record = draft.record
+    record = working_copy.record
     siblings = (
         versions.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
     )
-    value = VisibleValue(siblings, draft.wall_ms)
+    value = VisibleValue(siblings, working_copy.wall_ms)
     if not value.is_alone:
-        if (live := draft.string()) is None and end_with_last_field(draft):
-            return _number(draft)
+        if (live := working_copy.string()) is None and end_with_last_field(working_copy):
+            return _number(working_copy)
         if live is not None and live.content_type == hyperloglog.ESTIMATE:
             raise WrongType
     return siblings, value

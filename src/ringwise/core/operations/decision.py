@@ -9,8 +9,8 @@ from __future__ import annotations
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Flushed
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
+from ringwise.core.operations.working_copy import WorkingCopy
 
 _COMMIT = Write(b"c", tombstone=True)  # any other tombstone is an abort, also that of an eviction (S7)
 
@@ -19,13 +19,13 @@ def is_commit(record: bytes) -> bool:
     return (version := versions.newest(record)) is not None and version.value == _COMMIT.value
 
 
-def decide(draft: Draft, commits: int, incarnation: bytes = b"") -> bool:
+def decide(working_copy: WorkingCopy, commits: int, incarnation: bytes = b"") -> bool:
     """The first decision stays. Returns whether it is a commit.
 
     Raises Flushed if the bucket has another `incarnation` by now. That one lacks the decision, so its answer would be a guess.
     """
-    if incarnation not in (b"", draft.bucket.prefix):
+    if incarnation not in (b"", working_copy.bucket.prefix):
         raise Flushed
-    if not draft.record:
-        draft.write(_COMMIT if commits else DELETE)
-    return is_commit(draft.record)
+    if not working_copy.record:
+        working_copy.write(_COMMIT if commits else DELETE)
+    return is_commit(working_copy.record)

@@ -6,32 +6,32 @@ from math import inf
 
 from ringwise.core.data.strings.large_string import to_keep_value, with_head
 from ringwise.core.data.types.counter import has_expired
-from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.strings import DELETE_KEY
+from ringwise.core.operations.working_copy import GT, LT, NX, XX, WorkingCopy
 
 PLAIN = 16  # a condition of GETEX: the value must be plain
 
 
-def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
+def expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
     """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
-    record = draft.whole()
+    record = working_copy.whole()
     if (large := to_keep_value(record)) is None:
-        return _expire(draft, expiry_ms, conditions)
+        return _expire(working_copy, expiry_ms, conditions)
     head, pages = large
-    draft.record = head  # so that the value is neither copied nor sent
+    working_copy.record = head  # so that the value is neither copied nor sent
     try:
-        is_set, value = _expire(draft, expiry_ms, conditions)
+        is_set, value = _expire(working_copy, expiry_ms, conditions)
     finally:
-        draft.record = record if draft.record == head else with_head(record, draft.record, pages)
+        working_copy.record = record if working_copy.record == head else with_head(record, working_copy.record, pages)
     return is_set, pages[:] if value is not None and conditions & PLAIN else value
 
 
-def _expire(draft: Draft, expiry_ms: int, conditions: int) -> tuple[bool, bytes | None]:
-    if not conditions and expiry_ms > draft.now_ms:  # It needs neither the value nor its old expiry.
-        if exists := draft.exists():
-            draft.expire(expiry_ms)
+def _expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int) -> tuple[bool, bytes | None]:
+    if not conditions and expiry_ms > working_copy.now_ms:  # It needs neither the value nor its old expiry.
+        if exists := working_copy.exists():
+            working_copy.expire(expiry_ms)
         return exists, None
-    value = draft.string() if conditions & PLAIN else draft.visible()
+    value = working_copy.string() if conditions & PLAIN else working_copy.visible()
     if value is None:
         return False, None
     old, new = value.expiry_ms or inf, expiry_ms or inf  # for GT and LT, a key without expiry lives for ever
@@ -43,8 +43,8 @@ def _expire(draft: Draft, expiry_ms: int, conditions: int) -> tuple[bool, bytes 
         or (not expiry_ms and not value.expiry_ms)
     ):
         return False, value.value
-    if has_expired(expiry_ms, draft.now_ms):
-        draft.write(DELETE_KEY)
+    if has_expired(expiry_ms, working_copy.now_ms):
+        working_copy.write(DELETE_KEY)
     else:
-        draft.expire(expiry_ms)
+        working_copy.expire(expiry_ms)
     return True, value.value

@@ -1,6 +1,6 @@
 """The keys of a group while steps change them (R12).
 
-A *group* is the keys with one hash tag, or all keys of a grouped bucket. They have the same owners and one reservation, so a step
+A *group* is the keys with one hash tag, or all keys of a grouped bucket. They have the same owners and one lease, so a step
 may use any of them, and need not name them first.
 """
 
@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Failure, Interrupted, Refused
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.row_writes import ROWS_MAX
 from ringwise.core.operations.table import Arguments, Step
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced_if_many
 
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
@@ -22,7 +22,7 @@ class Aborted(Interrupted):
 
 
 class OutOfReach(Aborted):
-    """The step uses a key that its reservation does not cover. Without a key: another bucket, or all keys."""
+    """The step uses a key that its lease does not cover. Without a key: another bucket, or all keys."""
 
     def __init__(self, bucket: Bucket, key: bytes = b"") -> None:
         super().__init__(no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}"))
@@ -30,10 +30,10 @@ class OutOfReach(Aborted):
 
 
 class NeedsSync(Interrupted):
-    """R7: the step has met a linearizable key, or `marks` one as such. So it needs a promise that is on the disks."""
+    """R7: the step has met a linearizable key, or makes one linearizable. So it needs a promise that is on the disks."""
 
-    def __init__(self, marks: bool = False) -> None:
-        self.marks = marks
+    def __init__(self, makes_linearizable: bool = False) -> None:
+        self.makes_linearizable = makes_linearizable
 
 
 class NoStep(Refused):
@@ -51,21 +51,21 @@ def no_step(bucket: Bucket, reason: str) -> NoStep:
     return NoStep(f"{reason}; {remedy}")
 
 
-class Drafts:
-    """A subclass implements `open`. All drafts have one time."""
+class WorkingCopies:
+    """A subclass implements `open`. All working copies have one time."""
 
     is_sloppy = False  # a fallback node has counted for a read (R2)
-    is_reserved = True  # False at a level that reads less than a majority, or without one (R11)
+    is_leased = True  # False at a level that reads less than a majority, or without one (R11)
     is_linearizable = False  # the step is (R7)
 
     def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
         self.bucket = bucket
         self.wall_ms = wall_ms
         self.now_ms = now_ms
-        # For each mark: the keys that were used since, with their records then. Those in between are not kept alive.
-        self._uses: list[dict[bytes, tuple[Draft, bytes]]] = [{}]
+        # For each savepoint: the keys that were used since, with their records then. Those in between are not kept alive.
+        self._uses: list[dict[bytes, tuple[WorkingCopy, bytes]]] = [{}]
 
-    def open(self, key: bytes, changes: bool) -> Draft:
+    def open(self, key: bytes, changes: bool) -> WorkingCopy:
         """Raises Interrupted."""
         raise OutOfReach(self.bucket, key)
 
@@ -73,75 +73,81 @@ class Drafts:
         """All that exist in the bucket. Raises a Failure."""
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
-    def draft(self, key: bytes, changes: bool = False) -> Draft:
+    def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
         """Successive changes of a collection become one, as long as that is quick to write (B5)."""
         # hot path
-        draft = self.open(key, changes)
-        draft.is_unbounded = True
+        working_copy = self.open(key, changes)
+        working_copy.is_unbounded = True
         if key not in (uses := self._uses[-1]):
-            uses[key] = draft, draft.whole()
-        elif draft.sum is not None and not (changes and getattr(draft.sum, "versions", ROWS_MAX) < ROWS_MAX):
-            draft.whole()
-        return draft
+            uses[key] = working_copy, working_copy.whole()
+        elif working_copy.sum is not None and not (
+            changes and getattr(working_copy.sum, "versions", ROWS_MAX) < ROWS_MAX
+        ):
+            working_copy.whole()
+        return working_copy
 
-    def mark(self) -> int:
+    def savepoint(self) -> int:
         if self._uses[-1]:
             self._uses.append({})
         return len(self._uses) - 1
 
-    def undo(self, mark: int) -> None:
-        """Drops the changes since the mark. The keys still count as used."""
-        for uses in reversed(self._uses[mark:]):
-            for draft, record in uses.values():
-                draft.record = record
+    def undo(self, savepoint: int) -> None:
+        """Drops the changes since the savepoint. The keys still count as used."""
+        for uses in reversed(self._uses[savepoint:]):
+            for working_copy, record in uses.values():
+                working_copy.record = record
 
-    def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
-        """The keys that were used since the mark, with their records then and now. It may pause."""
-        since = reversed(self._uses[mark:])
-        return {key: (record, draft.whole()) for uses in since for key, (draft, record) in paced_if_many(uses.items())}
+    def used(self, savepoint: int) -> dict[bytes, tuple[bytes, bytes]]:
+        """The keys that were used since the savepoint, with their records then and now. It may pause."""
+        since = reversed(self._uses[savepoint:])
+        return {
+            key: (record, working_copy.whole())
+            for uses in since
+            for key, (working_copy, record) in paced_if_many(uses.items())
+        }
 
 
-class _OneDraft(Drafts):
+class _OneWorkingCopy(WorkingCopies):
     """Gives a step one key and no other."""
 
-    def __init__(self, key: bytes, draft: Draft) -> None:
-        self.bucket = draft.bucket
-        self.wall_ms = draft.wall_ms
-        self.now_ms = draft.now_ms
+    def __init__(self, key: bytes, working_copy: WorkingCopy) -> None:
+        self.bucket = working_copy.bucket
+        self.wall_ms = working_copy.wall_ms
+        self.now_ms = working_copy.now_ms
         self._uses = [{}]
         self._key = key
-        self._draft = draft
-        self.is_linearizable = draft.is_linearizable
+        self._working_copy = working_copy
+        self.is_linearizable = working_copy.is_linearizable
 
-    def open(self, key: bytes, changes: bool) -> Draft:
+    def open(self, key: bytes, changes: bool) -> WorkingCopy:
         if key != self._key:
             raise OutOfReach(self.bucket, key)
-        return self._draft
+        return self._working_copy
 
 
-class _Attempt(_OneDraft):
-    """Gives a step only its reserved key, which is nearly always enough. It may add to earlier increments or pushes (B5).
+class _Attempt(_OneWorkingCopy):
+    """Gives a step only its leased key, which is nearly always enough. It may add to earlier increments or pushes (B5).
     If that has to be undone, all steps of the hold run again, on the group."""
 
     _has_added = False
 
-    def draft(self, key: bytes, changes: bool = False) -> Draft:
-        draft = self.open(key, changes)
-        if changes and draft.sum is not None:
+    def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
+        working_copy = self.open(key, changes)
+        if changes and working_copy.sum is not None:
             self._has_added = True
         else:
-            self._uses[-1].setdefault(key, (draft, draft.record))
-        return draft
+            self._uses[-1].setdefault(key, (working_copy, working_copy.record))
+        return working_copy
 
-    def undo(self, mark: int) -> None:
+    def undo(self, savepoint: int) -> None:
         if self._has_added:
             raise OutOfReach(self.bucket, self._key)
-        super().undo(mark)
+        super().undo(savepoint)
 
-    def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
+    def used(self, savepoint: int) -> dict[bytes, tuple[bytes, bytes]]:
         if self._has_added:
             raise OutOfReach(self.bucket, self._key)
-        return super().used(mark)
+        return super().used(savepoint)
 
 
 class WideStep(Step):
@@ -154,16 +160,16 @@ class WideStep(Step):
     def names(self) -> None:
         """It may be about any member."""
 
-    def run_in(self, drafts: Drafts) -> bytes:
+    def run_in(self, working_copies: WorkingCopies) -> bytes:
         """If it raises anything, the caller drops its changes."""
         raise NotImplementedError
 
-    def run(self, draft: Draft) -> bytes:
+    def run(self, working_copy: WorkingCopy) -> bytes:
         """On `key` alone. If that is not enough, it raises OutOfReach."""
-        draft.is_unbounded = True
-        drafts = _Attempt(self.key, draft)
+        working_copy.is_unbounded = True
+        working_copies = _Attempt(self.key, working_copy)
         try:
-            return self.run_in(drafts)
+            return self.run_in(working_copies)
         except BaseException:
-            drafts.undo(0)
+            working_copies.undo(0)
             raise

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types import hyperloglog
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.field_expiry import end_with_last_field
+from ringwise.core.operations.working_copy import WorkingCopy
 
 
-def estimate_add(draft: Draft, added: bytes) -> bool:
+def estimate_add(working_copy: WorkingCopy, added: bytes) -> bool:
     """Replaces all known versions by the maximum of them and this HyperLogLog. Returns whether that is a change."""
-    present = versions.hyperloglog_value(draft.record, draft.wall_ms)
+    present = versions.hyperloglog_value(working_copy.record, working_copy.wall_ms)
     if present is not None and hyperloglog.covers(present, added):
         return False
     if present is None:
-        end_with_last_field(draft)
+        end_with_last_field(working_copy)
     union = added if present is None else hyperloglog.union([present, added])
-    replaced = hyperloglog.replaced_versions(versions.beside_members(draft.record), draft.wall_ms)
-    draft.write_each([(hyperloglog.ESTIMATE, union)], replaced)
+    replaced = hyperloglog.replaced_versions(versions.beside_members(working_copy.record), working_copy.wall_ms)
+    working_copy.write_each([(hyperloglog.ESTIMATE, union)], replaced)
     return True

@@ -14,15 +14,15 @@ from ringwise.core.data.collections.head import gets_head, is_inline
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.pages import ENTRY_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import MARK_DOT
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_DOT
 from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import entry_of, score_bytes
-from ringwise.core.data.types.or_set import MARK, MEMBER, deleted_below, mark_value
+from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE, deleted_below, tombstone_value
 from ringwise.core.errors import Busy, Interrupted
 from ringwise.core.fibers import Work
 from ringwise.core.operations.copy_sources import source_in
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import delete
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import pause
 
 NOT_STAGED = "the owners of the target have changed during the copy, nothing was done; try again"
@@ -33,7 +33,7 @@ class Unstaged(Interrupted):
 
     def __init__(self, stage: Callable[[Level, Work], None], is_first: bool) -> None:
         self.stage = stage
-        self.is_first = is_first  # else the keys have changed during a copy, so they must stay reserved during this one
+        self.is_first = is_first  # else the keys have changed during a copy, so they must stay leased during this one
 
 
 # -- what is copied
@@ -59,45 +59,48 @@ def content_of(role: str, record: bytes, wall_ms: int) -> Content:
 # -- at the target
 
 
-def is_absent(draft: Draft) -> bool:
-    return not draft.exists()
+def is_absent(working_copy: WorkingCopy) -> bool:
+    return not working_copy.exists()
 
 
-def has_placed(draft: Draft, actor: bytes) -> bool:
+def has_placed(working_copy: WorkingCopy, actor: bytes) -> bool:
     """Whether the key has ever got the body with this actor."""
-    return versions.seen_dots(draft.record).has_actor(actor)
+    return versions.seen_dots(working_copy.record).has_actor(actor)
 
 
-def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
+def place_staged(working_copy: WorkingCopy, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
     """As `copy.place`, for the body with this actor."""
-    if not replaces and draft.exists():
+    if not replaces and working_copy.exists():
         return False
-    place_body(draft, actor, expiry_ms or (0 if draft.exists() else draft.default_expiry_ms))
+    place_body(working_copy, actor, expiry_ms or (0 if working_copy.exists() else working_copy.default_expiry_ms))
     return True
 
 
-def place_body(draft: Draft, actor: bytes, expiry_ms: int) -> None:
+def place_body(working_copy: WorkingCopy, actor: bytes, expiry_ms: int) -> None:
     pause()  # so no later step shares its write, which the other owners could not make from the body
-    body = draft.bucket.staged.get(draft.bucket.row_key(actor))
-    old = draft.record
-    if body is None or any(has_placed(draft, each) for each in body.vector):
+    body = working_copy.bucket.staged.get(working_copy.bucket.row_key(actor))
+    old = working_copy.record
+    if body is None or any(has_placed(working_copy, each) for each in body.vector):
         raise Busy(NOT_STAGED)
     if not body.rows.size:
-        delete(draft)
+        delete(working_copy)
         return
     stamp = body.totals.stamp
-    draft.clock.follow(stamp, draft.now_ms)
-    # The mark is that of `maps.replace_all`. But a DEL that came during the copy must not delete its members.
+    working_copy.clock.follow(stamp, working_copy.now_ms)
+    # The member tombstone is that of `maps.replace_all`. But a DEL that came during the copy must not delete its members.
     earlier = [each for each in versions.living_versions(old) if deleted_below([each]) <= stamp]
-    mark = mark_value(earlier, versions.max_stamp(old) if body.kind else 0)
-    draft.record = draft.dots.replace(old, [(MARK, mark)], None, max(stamp, draft.stamp or draft.clock.issue()))
+    tombstone = tombstone_value(earlier, versions.max_stamp(old) if body.kind else 0)
+    working_copy.record = working_copy.dots.replace(
+        old, [(MEMBER_TOMBSTONE, tombstone)], None, max(stamp, working_copy.stamp or working_copy.clock.issue())
+    )
     if expiry_ms:
-        draft.expire(expiry_ms)
-    rest = as_indexed(draft.record)
-    seen = versions.seen_dots(draft.record)
+        working_copy.expire(expiry_ms)
+    rest = as_indexed(working_copy.record)
+    seen = versions.seen_dots(working_copy.record)
     seen.update(versions.seen_dots(body))
-    seen.add([MARK_DOT] * draft.marks)  # afterwards, the other owners could not make the state from the body
+    # afterwards, the other owners could not make the state from the body
+    seen.add([LINEARIZABLE_DOT] * working_copy.makes_linearizable)
     missing = rest.progress.missing if rest else ()
-    state = placed(body, versions.living_versions(draft.record), Progress.of(seen, missing))
+    state = placed(body, versions.living_versions(working_copy.record), Progress.of(seen, missing))
     is_small = is_inline(state) or not gets_head(state)
-    draft.record = indexed_collection.encode(state.state(), missing) if is_small else state
+    working_copy.record = indexed_collection.encode(state.state(), missing) if is_small else state

@@ -23,12 +23,12 @@ from ringwise.core.data.collections.indexed_collection import as_indexed, type_o
 from ringwise.core.data.collections.sifting import all_versions
 from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside
 from ringwise.core.data.record import Sibling, is_row
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
-from ringwise.core.data.types.or_set import MARK
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 from ringwise.core.errors import Flushed
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def with_late(state: bytes, late: bytes) -> bytes:
@@ -47,7 +47,9 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
     """The same, where one member of each large collection stands for all."""
-    merged = versions.merge(state, versions.with_mark(late) if has_mark(state) and is_set_aside(late) else late)
+    merged = versions.merge(
+        state, versions.with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
+    )
     value = newest_of(versions.living_versions(merged))
     if value is not None and (large := as_indexed(merged)) is not None:
         merged = without(large, Ended(value.stamp))
@@ -116,7 +118,7 @@ def _replaces(version: Sibling, value: Sibling) -> bool:
 
 def _type_of(version: Sibling) -> str:
     """The same text for all versions of one type of value; "" for those that go with any type."""
-    if version.tombstone or version.content_type in (EXPIRY, MARK):
+    if version.tombstone or version.content_type in (EXPIRY, MEMBER_TOMBSTONE):
         return ""
     is_string = is_value(version) or version.content_type == CONTRIBUTION
     return "string" if is_string else version.content_type[: indexed_collection.ROLE_CHARS]
@@ -127,16 +129,16 @@ def _of_last_type(siblings: list[Sibling]) -> list[Sibling]:
     return siblings if last is None else [each for each in siblings if _type_of(each) in ("", _type_of(last))]
 
 
-def merge_late(draft: Draft, incarnation: bytes, late: bytes) -> None:
+def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> None:
     """The versions keep their dots and stamps."""
-    if incarnation != draft.bucket.prefix:
+    if incarnation != working_copy.bucket.prefix:
         raise Flushed
-    draft.record = with_late(draft.record, late)
-    draft.clock.follow(versions.max_stamp(draft.record), draft.now_ms)
+    working_copy.record = with_late(working_copy.record, late)
+    working_copy.clock.follow(versions.max_stamp(working_copy.record), working_copy.now_ms)
 
 
-def drop_removed(draft: Draft, *pairs: bytes) -> None:
+def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
     """Drops what is left of removed members, once no late increment can come (V8). `pairs`: member, digest of its versions, …"""
     digests = zip(pairs[::2], pairs[1::2], strict=True)
-    if names := [name for name, digest in digests if versions.digest_of_member(draft.record, name) == digest]:
-        draft.record = versions.without_members(draft.record, names)
+    if names := [name for name, digest in digests if versions.digest_of_member(working_copy.record, name) == digest]:
+        working_copy.record = versions.without_members(working_copy.record, names)

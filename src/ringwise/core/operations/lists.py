@@ -16,9 +16,9 @@ from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_list import EDITED, ENTRY, Elements, element_of, inside, pushed, span, tag_of
 from ringwise.core.data.types.or_map import LIST, entry_of, unpack_field
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import replace_all
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
@@ -36,9 +36,9 @@ class _Ends:
 
     __slots__ = ("end", "first", "number", "pushed", "size", "stored")
 
-    def __init__(self, draft: Draft) -> None:
-        record = draft.record
-        if (stored := or_list.elements(record, draft.wall_ms)) is None:
+    def __init__(self, working_copy: WorkingCopy) -> None:
+        record = working_copy.record
+        if (stored := or_list.elements(record, working_copy.wall_ms)) is None:
             raise WrongType
         self.stored = stored
         self.first = 0
@@ -46,10 +46,10 @@ class _Ends:
         self.pushed: dict[bool, deque[bytes]] = {}  # by whether it is the left side; the outermost last
         self.size = size_of(record)  # in bytes, at most
 
-    def pop(self, draft: Draft, left: bool, count: int) -> list[bytes]:
+    def pop(self, working_copy: WorkingCopy, left: bool, count: int) -> list[bytes]:
         """`count` is from 1 to the number of elements."""
         if count > AT_ONCE:
-            return _pop_many(draft, left, count)
+            return _pop_many(working_copy, left, count)
         self.number -= count
         popped = []
         if near := self.pushed.get(left):
@@ -63,39 +63,41 @@ class _Ends:
                 self.end -= stored
         while len(popped) < count:
             popped.append(self.pushed[not left].popleft())
-        draft.sum = self if self.number else None
+        working_copy.sum = self if self.number else None
         if not self.number:
-            self.write(draft)
+            self.write(working_copy)
         return popped
 
     @property
     def versions(self) -> int:
         return sum(map(len, self.pushed.values())) + self.first + self.stored.size - self.end
 
-    def write(self, draft: Draft) -> None:
+    def write(self, working_copy: WorkingCopy) -> None:
         stored = self.stored
         added = []
         for left, elements in self.pushed.items():
-            added += _pushed(draft, stored, left, elements)
+            added += _pushed(working_copy, stored, left, elements)
         removed = stored.entries(0, self.first) if self.first else ()
         if self.end < stored.size:
             removed = [*removed, *stored.entries(self.end, stored.size)]
-        _write(draft, stored, added, removed)
+        _write(working_copy, stored, added, removed)
 
 
-def _elements(draft: Draft) -> Elements:
-    if (elements := or_list.elements(draft.record, draft.wall_ms)) is None:
+def _elements(working_copy: WorkingCopy) -> Elements:
+    if (elements := or_list.elements(working_copy.record, working_copy.wall_ms)) is None:
         raise WrongType
     return elements
 
 
-def _pushed(draft: Draft, elements: Elements, left: bool, new: Sequence[bytes]) -> list[tuple[str, bytes]]:
-    stamp = draft.clock.issue()
-    return pushed(elements.last(left) if elements.size else None, left, stamp, tag_of(draft.dots.prefix, stamp), new)
+def _pushed(working_copy: WorkingCopy, elements: Elements, left: bool, new: Sequence[bytes]) -> list[tuple[str, bytes]]:
+    stamp = working_copy.clock.issue()
+    return pushed(
+        elements.last(left) if elements.size else None, left, stamp, tag_of(working_copy.dots.prefix, stamp), new
+    )
 
 
 def _write(
-    draft: Draft,
+    working_copy: WorkingCopy,
     elements: Elements,
     added: list[tuple[str, bytes]],
     removed: Sequence[Sibling],
@@ -103,38 +105,38 @@ def _write(
     flags: int = 0,
 ) -> None:
     new, replaced = elements.change(bool(added), removed)
-    draft.write_each(new + added, replaced, bytes_max, LIST.noun, flags)
+    working_copy.write_each(new + added, replaced, bytes_max, LIST.noun, flags)
 
 
-def _add(draft: Draft, bytes_max: int, left: bool, new: Sequence[bytes]) -> None:
-    elements = _elements(draft)
-    _write(draft, elements, _pushed(draft, elements, left, new), [], bytes_max)
+def _add(working_copy: WorkingCopy, bytes_max: int, left: bool, new: Sequence[bytes]) -> None:
+    elements = _elements(working_copy)
+    _write(working_copy, elements, _pushed(working_copy, elements, left, new), [], bytes_max)
 
 
-def _remove(draft: Draft, entries: Sequence[Sibling]) -> None:
+def _remove(working_copy: WorkingCopy, entries: Sequence[Sibling]) -> None:
     if len(entries) > AT_ONCE:
-        in_parts(draft, entries, partial(_remove, draft))
+        in_parts(working_copy, entries, partial(_remove, working_copy))
     else:
-        _write(draft, _elements(draft), [], entries)
+        _write(working_copy, _elements(working_copy), [], entries)
 
 
-def _pop_many(draft: Draft, left: bool, count: int) -> list[bytes]:
-    elements = _elements(draft)
+def _pop_many(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes]:
+    elements = _elements(working_copy)
     start, end = (0, count) if left else (elements.size - count, elements.size)
-    _remove(draft, elements.entries(start, end))
+    _remove(working_copy, elements.entries(start, end))
     return list(elements.between(start, end))[:: 1 if left else -1]
 
 
-def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
+def list_push(working_copy: WorkingCopy, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
     """Returns the length."""
     # hot path
-    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
+    ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     if ends.number or creates:
         size = ends.size + sum(map(len, elements)) + ELEMENT_BYTES * len(elements)
-        if size > bytes_max and size > bytes_max + hidden_bytes(draft.written, LIST.entry):
+        if size > bytes_max and size > bytes_max + hidden_bytes(working_copy.written, LIST.entry):
             raise CollectionTooLarge(size, bytes_max, LIST.noun)
         if len(elements) > AT_ONCE:
-            in_parts(draft, elements, partial(_add, draft, bytes_max, left))
+            in_parts(working_copy, elements, partial(_add, working_copy, bytes_max, left))
             return ends.number + len(elements)
         if left in ends.pushed:
             ends.pushed[left] += elements
@@ -142,74 +144,74 @@ def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements
             ends.pushed[left] = deque(elements)
         ends.number = ends.number + len(elements)
         ends.size = size
-        draft.sum = ends
+        working_copy.sum = ends
     return ends.number
 
 
-def list_pop(draft: Draft, left: bool, count: int) -> list[bytes] | None:
+def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] | None:
     """None if the key is absent."""
     # hot path
-    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
+    ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     if not ends.number:
         return None
-    return ends.pop(draft, left, count if count < ends.number else ends.number) if count else []
+    return ends.pop(working_copy, left, count if count < ends.number else ends.number) if count else []
 
 
-def list_trim(draft: Draft, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
+def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
     """If it would remove more than `most` elements, it removes none, and returns what `list_remove` is to remove from each end:
     whether that is the left one, and the stretch."""
-    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
+    ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
     sides = [(left, low, high) for left, low, high in ((True, 0, first), (False, end, size)) if low < high]
     if most and first + size - end > most:
-        entry = _elements(draft).entry
-        stamp = versions.max_stamp(draft.record)
+        entry = _elements(working_copy).entry
+        stamp = versions.max_stamp(working_copy.record)
         return [(left, (position_of(entry(low)), position_of(entry(high - 1)), stamp)) for left, low, high in sides]
     if first + size - end > AT_ONCE:
         check_removal(ends.size * (end - first) // size, first + size - end)  # a small rest travels whole
     for left, low, high in sides:
         if high - low > AT_ONCE:
-            in_parts(draft, range(high - low), partial(_trim_end, draft, left))
+            in_parts(working_copy, range(high - low), partial(_trim_end, working_copy, left))
         else:
-            list_pop(draft, left, high - low)
+            list_pop(working_copy, left, high - low)
     return []
 
 
-def _trim_end(draft: Draft, left: bool, part: Sequence[int]) -> None:
-    list_pop(draft, left, len(part))
-    draft.whole()
+def _trim_end(working_copy: WorkingCopy, left: bool, part: Sequence[int]) -> None:
+    list_pop(working_copy, left, len(part))
+    working_copy.whole()
 
 
-def list_set(draft: Draft, bytes_max: int, index: int, element: bytes) -> None:
-    elements = _elements(draft)
+def list_set(working_copy: WorkingCopy, bytes_max: int, index: int, element: bytes) -> None:
+    elements = _elements(working_copy)
     if not -len(elements) <= index < len(elements):
         raise Refused("index out of range")
     old = elements.entry(index % len(elements))
-    _write(draft, elements, [(ENTRY, entry_of(position_of(old), element))], [old], bytes_max, EDITED)
+    _write(working_copy, elements, [(ENTRY, entry_of(position_of(old), element))], [old], bytes_max, EDITED)
 
 
-def list_insert(draft: Draft, bytes_max: int, before: bool, pivot: bytes, element: bytes) -> int:
+def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: bytes, element: bytes) -> int:
     """Returns the length; 0 if the key is absent, and -1 if the pivot is."""
-    elements = _elements(draft)
+    elements = _elements(working_copy)
     found = next(elements.find(pivot, 0, len(elements)), None)
     if found is None:
         return -1 if elements else 0
     if 0 < (at := found[0] + (not before)) < len(elements):
         lower, upper = elements.entries(at - 1, at + 1)
-        position = inside(lower, upper, tag_of(draft.dots.prefix, draft.clock.issue()))
-        _write(draft, elements, [(ENTRY, entry_of(position, element))], [], bytes_max, EDITED)
+        position = inside(lower, upper, tag_of(working_copy.dots.prefix, working_copy.clock.issue()))
+        _write(working_copy, elements, [(ENTRY, entry_of(position, element))], [], bytes_max, EDITED)
     else:
-        _add(draft, bytes_max, not at, [element])
+        _add(working_copy, bytes_max, not at, [element])
     return len(elements) + 1
 
 
 def list_remove(
-    draft: Draft, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
+    working_copy: WorkingCopy, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
     """Removes elements of a stretch, from its left or its right end: up to `most` (0: all), and only those that are `equal` to an
     element, if it is given. Returns how many, and the rest of the stretch, unless it has come to its end."""
-    elements = _elements(draft)
-    stamp = stamp or versions.max_stamp(draft.record)
+    elements = _elements(working_copy)
+    stamp = stamp or versions.max_stamp(working_copy.record)
     start = elements.index_of(low)
     end = elements.index_of(high + b"\0")
     most = most or len(elements) + 1
@@ -217,13 +219,13 @@ def list_remove(
         found = []
         for _, each in paced(islice(elements.find(equal[0], start, end, not left), most)):
             found.append(each)
-            check_removal(size_of(draft.written), len(found))
+            check_removal(size_of(working_copy.written), len(found))
     elif left:
         found = list(elements.entries(start, min(end, start + most)))
     else:
         found = list(reversed(elements.entries(max(start, end - most), end)))
     if removed := [each for each in found if each.stamp <= stamp]:
-        _remove(draft, removed)
+        _remove(working_copy, removed)
     if len(found) < most:
         return len(removed), None
     at = elements.index_of(position_of(found[-1])) + (1 if left else -1)
@@ -233,48 +235,62 @@ def list_remove(
     return len(removed), (following, high, stamp) if left else (low, following, stamp)
 
 
-def list_store(draft: Draft, bytes_max: int, elements: Sequence[bytes]) -> None:
+def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[bytes]) -> None:
     """Replaces everything that is known by this list."""
     if len(elements) > AT_ONCE:
-        in_parts(draft, elements, partial(_add, draft, bytes_max, False), partial(list_store, draft, bytes_max))
+        in_parts(
+            working_copy,
+            elements,
+            partial(_add, working_copy, bytes_max, False),
+            partial(list_store, working_copy, bytes_max),
+        )
         return
-    stamp = draft.clock.issue()
-    replace_all(draft, LIST, bytes_max, pushed(None, False, stamp, tag_of(draft.dots.prefix, stamp), elements))
+    stamp = working_copy.clock.issue()
+    replace_all(
+        working_copy, LIST, bytes_max, pushed(None, False, stamp, tag_of(working_copy.dots.prefix, stamp), elements)
+    )
 
 
-def list_store_entries(draft: Draft, bytes_max: int, entries: Sequence[bytes]) -> None:
+def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes]) -> None:
     """The same for the entries of another list, which keep their positions."""
     if len(entries) > AT_ONCE:
-        in_parts(draft, entries, partial(list_merge, draft, bytes_max), partial(list_store_entries, draft, bytes_max))
+        in_parts(
+            working_copy,
+            entries,
+            partial(list_merge, working_copy, bytes_max),
+            partial(list_store_entries, working_copy, bytes_max),
+        )
     else:
-        replace_all(draft, LIST, bytes_max, [(ENTRY, each) for each in entries], EDITED)
+        replace_all(working_copy, LIST, bytes_max, [(ENTRY, each) for each in entries], EDITED)
 
 
-def list_merge(draft: Draft, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()) -> None:
+def list_merge(
+    working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()
+) -> None:
     """Puts entries of the list that this one was copied from."""
-    _write(draft, _elements(draft), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
+    _write(working_copy, _elements(working_copy), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
 
 
 # -- LMOVE: it finds an element, puts it into the other list, and only then drops it
 
 
-def list_peek(draft: Draft, left: bool) -> tuple[Position, bytes] | None:
-    return _elements(draft).end(left)
+def list_peek(working_copy: WorkingCopy, left: bool) -> tuple[Position, bytes] | None:
+    return _elements(working_copy).end(left)
 
 
-def list_put(draft: Draft, bytes_max: int, left: bool, element: bytes) -> Position:
-    elements = _elements(draft)
-    added = _pushed(draft, elements, left, [element])
-    _write(draft, elements, added, [], bytes_max)
+def list_put(working_copy: WorkingCopy, bytes_max: int, left: bool, element: bytes) -> Position:
+    elements = _elements(working_copy)
+    added = _pushed(working_copy, elements, left, [element])
+    _write(working_copy, elements, added, [], bytes_max)
     return unpack_field(added[0][1])[0]
 
 
-def list_drop(draft: Draft, position: Position, element: bytes) -> bool:
+def list_drop(working_copy: WorkingCopy, position: Position, element: bytes) -> bool:
     """Returns whether the element was still there."""
-    elements = or_list.elements(draft.record, draft.wall_ms)
+    elements = or_list.elements(working_copy.record, working_copy.wall_ms)
     if elements is None or (at := elements.index_of(position)) == len(elements):
         return False
     entry = elements.entry(at)
     if is_there := position_of(entry) == position and element_of(entry) == element:
-        _write(draft, elements, [], [entry])
+        _write(working_copy, elements, [], [entry])
     return is_there

@@ -1,4 +1,4 @@
-"""An operation on very many members changes its draft part by part, and pauses in between (B6). It is still one step."""
+"""An operation on very many members changes its working copy part by part, and pauses in between (B6). It is still one step."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from ringwise.core.errors import Cause, Failure, OverLimit
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import parts, pause
 
 T = TypeVar("T")
@@ -37,20 +37,20 @@ def is_too_large(failure: Failure) -> bool:
 
 
 def in_parts(
-    draft: Draft,
+    working_copy: WorkingCopy,
     items: Sequence[T],
     change: Callable[[Sequence[T]], int | None],
     first: Callable[[Sequence[T]], int | None] | None = None,
     at_once: int = 0,
 ) -> int:
     """Returns the sum of the results. `first` takes the place of `change` for the first part. A Failure undoes all parts."""
-    before = draft.record
+    before = working_copy.record
     total = 0
     pause()
     try:
         for at, part in enumerate(parts(items, at_once or AT_ONCE)):
             total += (first if first and not at else change)(list(part)) or 0
     except Failure:
-        draft.record = before
+        working_copy.record = before
         raise
     return total

@@ -1,6 +1,7 @@
 """Hashes (hashes.py) and sorted sets (sorted_sets.py) share these changes of their fields (V9).
 
-A change writes a version for each field. If that replaces a version on which a cut depends, it writes a mark with the cut, too.
+A change writes a version for each field. If that replaces a version on which a cut depends, it writes a member tombstone
+with the cut, too.
 """
 
 from __future__ import annotations
@@ -17,30 +18,30 @@ from ringwise.core.data.types.or_map import (
     Kind,
     pack_field,
 )
-from ringwise.core.data.types.or_set import MARK, mark_value
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, tombstone_value
 from ringwise.core.errors import WrongType
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.row_writes import RowWrites, write_rows
+from ringwise.core.operations.working_copy import WorkingCopy
 
 
-def fields_of(kind: Kind, draft: Draft, names: Sequence[bytes] = ()) -> Fields:
+def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()) -> Fields:
     """With `names`, it may lack other fields. Raises WrongType."""
     # hot path
-    pending = draft.sum
+    pending = working_copy.sum
     if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
         return pending.members  # type: ignore[return-value]  # by its role
-    record = draft.whole()
+    record = working_copy.whole()
     if type(record) is IndexedCollection:
-        if record.kind is kind and (fields := Fields.of_rows(record, draft.wall_ms)) is not None:
+        if record.kind is kind and (fields := Fields.of_rows(record, working_copy.wall_ms)) is not None:
             return fields
     elif names:
-        some = versions.versions_for(kind.entry, record, draft.wall_ms, tuple(map(pack_field, names)))
+        some = versions.versions_for(kind.entry, record, working_copy.wall_ms, tuple(map(pack_field, names)))
         if some is not None:
-            return Fields(kind, some, draft.wall_ms)
-    if not versions.allows_type(kind.entry, record, draft.wall_ms):
+            return Fields(kind, some, working_copy.wall_ms)
+    if not versions.allows_type(kind.entry, record, working_copy.wall_ms):
         raise WrongType
-    return versions.fields_in(kind, record, draft.wall_ms)
+    return versions.fields_in(kind, record, working_copy.wall_ms)
 
 
 @cache
@@ -50,22 +51,24 @@ def with_headroom(bytes_max: int) -> int:
 
 
 def contribute(
-    draft: Draft, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
+    working_copy: WorkingCopy, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
 ) -> None:
     """Writes this actor's contribution to a field, in the place of its last ones."""
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
-    origin = draft.origin(actor, field.base, field.counted)
+    origin = working_copy.origin(actor, field.base, field.counted)
     bytes_max = with_headroom(bytes_max) if field.exists else bytes_max
     replaced = field.of_actor(actor)
     replaced += field.ended
-    write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun, origin)
+    write_rows(working_copy, fields, new, replaced, bytes_max, fields.kind.noun, origin)
 
 
-def remove_fields(draft: Draft, fields: Fields, names: Sequence[bytes]) -> int:
+def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[bytes]) -> int:
     """Returns how many there were. If a field was incremented, a version of it stays, so that no late contribution brings its
     total back."""
     if len(names) > AT_ONCE:
-        return in_parts(draft, names, lambda part: remove_fields(draft, fields_of(fields.kind, draft), part))
+        return in_parts(
+            working_copy, names, lambda part: remove_fields(working_copy, fields_of(fields.kind, working_copy), part)
+        )
     removed = {name: field for name in names if (field := fields.of(name)).exists}
     if not removed:
         return 0
@@ -73,16 +76,22 @@ def remove_fields(draft: Draft, fields: Fields, names: Sequence[bytes]) -> int:
     if len(removed) == fields.count:  # a later collection under this key begins without an expiry
         replaced += fields.expiries()
     added = [(fields.kind.removal, pack_field(name)) for name, field in removed.items() if field.was_added_to]
-    if not added:  # a mark, because the greatest stamp must not fall
-        added, marks = fields.mark(fields.cut, always=True)
-        replaced += marks
-    draft.write_each(added, replaced)
+    if not added:  # a member tombstone, because the greatest stamp must not fall
+        added, tombstones = fields.new_tombstone(fields.cut, always=True)
+        replaced += tombstones
+    working_copy.write_each(added, replaced)
     return len(removed)
 
 
-def replace_all(draft: Draft, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0) -> None:
-    """Replaces everything that is known by this collection. A mark with the greatest stamp is the cut, so that no late
-    contribution is added to it."""
-    record = draft.record
-    marks = [(MARK, mark_value(versions.living_versions(record), versions.max_stamp(record)))] if record else []
-    draft.write_each(marks + entries, None, bytes_max, kind.noun, flags)
+def replace_all(
+    working_copy: WorkingCopy, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0
+) -> None:
+    """Replaces everything that is known by this collection. A member tombstone with the greatest stamp is the cut, so that
+    no late contribution is added to it."""
+    record = working_copy.record
+    tombstones = (
+        [(MEMBER_TOMBSTONE, tombstone_value(versions.living_versions(record), versions.max_stamp(record)))]
+        if record
+        else []
+    )
+    working_copy.write_each(tombstones + entries, None, bytes_max, kind.noun, flags)

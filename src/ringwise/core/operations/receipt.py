@@ -15,9 +15,9 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Busy, Cause, Failure, Relayed, UnknownOutcome
 from ringwise.core.operations.bundle import Bundle
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, OutOfReach, WideStep
+from ringwise.core.operations.group import OutOfReach, WideStep, WorkingCopies
 from ringwise.core.operations.table import BUNDLE, COMMANDS, Arguments, LabelledStep, Step, for_sender
+from ringwise.core.operations.working_copy import WorkingCopy
 
 WITH_RECEIPT = "with_receipt"  # the name under which such a step is forwarded
 REPLY_BYTES_MAX = 40 * 1024 * 1024  # A receipt has room for all replies of a transaction, with their framing.
@@ -44,8 +44,8 @@ decode_records = msgpack.Decoder(tuple[bytes, bytes]).decode
 _TOO_LONG = msgpack.encode(Receipt.of(UnknownOutcome(1, 0, "its coordinator died, and its reply was too long to keep")))
 
 
-def _keep(draft: Draft, receipt: bytes) -> None:
-    draft.write(Write(receipt if len(receipt) <= REPLY_BYTES_MAX else _TOO_LONG, tombstone=True))
+def _keep(working_copy: WorkingCopy, receipt: bytes) -> None:
+    working_copy.write(Write(receipt if len(receipt) <= REPLY_BYTES_MAX else _TOO_LONG, tombstone=True))
 
 
 class StepWithReceipt(WideStep, kw_only=True):
@@ -96,52 +96,59 @@ class StepWithReceipt(WideStep, kw_only=True):
     def parts(self) -> Sequence[bytes]:
         return [self.receipt_key, *self.step.parts()]
 
-    def run(self, draft: Draft) -> bytes:
-        """Runs the first try on the key alone. Raises OutOfReach unless the draft has a place for the receipt."""
+    def run(self, working_copy: WorkingCopy) -> bytes:
+        """Runs the first try on the key alone. Raises OutOfReach unless the working copy has a place for the receipt."""
         # hot path
-        if draft.receipt is None or self.is_repeated or draft.bucket.prefix != self.prefix:
-            raise OutOfReach(draft.bucket, self.receipt_key)
-        before = draft.whole()
-        draft.is_unbounded = True
+        if working_copy.receipt is None or self.is_repeated or working_copy.bucket.prefix != self.prefix:
+            raise OutOfReach(working_copy.bucket, self.receipt_key)
+        before = working_copy.whole()
+        working_copy.is_unbounded = True
         try:
-            receipt = msgpack.encode(Receipt(self._reply_on(draft), "", ""))
-            if draft.whole() is not before:
-                _keep(draft.receipt, receipt)
+            receipt = msgpack.encode(Receipt(self._reply_on(working_copy), "", ""))
+            if working_copy.whole() is not before:
+                _keep(working_copy.receipt, receipt)
         except BaseException:
-            draft.record = before
+            working_copy.record = before
             raise
         return receipt
 
-    def run_in(self, drafts: Drafts) -> bytes:
+    def run_in(self, working_copies: WorkingCopies) -> bytes:
         """A repetition leaves a receipt even if it changes nothing, because the first owner may only be late."""
-        if drafts.bucket.prefix != self.prefix:
+        if working_copies.bucket.prefix != self.prefix:
             raise Busy(EMPTIED, Cause.EMPTIED)
-        stored = drafts.open(self.receipt_key, True)
+        stored = working_copies.open(self.receipt_key, True)
         if (earlier := versions.newest(stored.record)) is not None:
             self.forget_events()
             return earlier.value
-        mark = drafts.mark()
+        savepoint = working_copies.savepoint()
         try:
-            receipt = msgpack.encode(Receipt(self._reply(drafts), "", ""))
+            receipt = msgpack.encode(Receipt(self._reply(working_copies), "", ""))
         except (Failure, OutOfReach) as error:
             if not self.is_repeated:
                 raise
-            drafts.undo(mark)
+            working_copies.undo(savepoint)
             self.forget_events()
             receipt = msgpack.encode(Receipt.of(error.failure if isinstance(error, OutOfReach) else error))
-        if self.is_repeated or any(after is not before for before, after in drafts.used(mark).values()):
-            _keep(drafts.draft(self.receipt_key, True), receipt)
+        if self.is_repeated or any(after is not before for before, after in working_copies.used(savepoint).values()):
+            _keep(working_copies.working_copy(self.receipt_key, True), receipt)
         return receipt
 
-    def _reply(self, drafts: Drafts) -> bytes:
+    def _reply(self, working_copies: WorkingCopies) -> bytes:
         step = self.step
-        return step.run_in(drafts) if isinstance(step, WideStep) else self._reply_on(drafts.draft(self.key, True))
+        return (
+            step.run_in(working_copies)
+            if isinstance(step, WideStep)
+            else self._reply_on(working_copies.working_copy(self.key, True))
+        )
 
-    def _reply_on(self, draft: Draft) -> bytes:
+    def _reply_on(self, working_copy: WorkingCopy) -> bytes:
         step = self.step
-        before = draft.whole()
-        if (reply := step.run(draft)) is not None:
+        before = working_copy.whole()
+        if (reply := step.run(working_copy)) is not None:
             return reply
         return msgpack.encode(
-            [for_sender(step.name, step.arguments(), each, draft.wall_ms) for each in (before, draft.whole())]
+            [
+                for_sender(step.name, step.arguments(), each, working_copy.wall_ms)
+                for each in (before, working_copy.whole())
+            ]
         )

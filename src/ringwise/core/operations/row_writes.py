@@ -9,7 +9,7 @@ from msgspec import Struct
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.or_set import Members
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 ROWS_MAX = 256  # a few milliseconds
 VERSION_BYTES_MAX = 100  # of the record for a version, beside its value; with the entry of a new actor
@@ -38,12 +38,12 @@ class RowWrites(Struct, gc=False):
     def versions(self) -> int:
         return len(self.new) + len(self.replaced)
 
-    def write(self, draft: Draft) -> None:
-        draft.write_each([*self.new.values()], self.replaced)
+    def write(self, working_copy: WorkingCopy) -> None:
+        working_copy.write_each([*self.new.values()], self.replaced)
 
 
 def write_rows(
-    draft: Draft,
+    working_copy: WorkingCopy,
     members: Members,
     new: NewRows,
     replaced: Sequence[Sibling],
@@ -53,23 +53,25 @@ def write_rows(
 ) -> None:
     """Writes a version for each of some members, and covers what is obsolete. Raises CollectionTooLarge."""
     # hot path
-    record = draft.written
-    pending = draft.sum
-    marks, old_marks = members.mark(members.cut) if members.cut or members.obsolete else ((), ())
+    record = working_copy.written
+    pending = working_copy.sum
+    tombstones, old_tombstones = members.new_tombstone(members.cut) if members.cut or members.obsolete else ((), ())
     if (
         type(record) is IndexedCollection
         and members.by_name is record.rows
-        and not (origin or marks or members.obsolete)
+        and not (origin or tombstones or members.obsolete)
     ):
         size = pending.size if type(pending) is RowWrites else record.encoded_size
         for _, value in new.values():
             size += len(value) + VERSION_BYTES_MAX
         if size <= bytes_max or not bytes_max:
             if type(pending) is not RowWrites:
-                draft.sum = RowWrites(members, record.content_type, new, [*replaced], size)
+                working_copy.sum = RowWrites(members, record.content_type, new, [*replaced], size)
                 return
             pending.new |= new
             pending.replaced += replaced
             pending.size = size
             return
-    draft.write_each([*marks, *new.values()], [*members.obsolete, *old_marks, *replaced], bytes_max, noun, origin)
+    working_copy.write_each(
+        [*tombstones, *new.values()], [*members.obsolete, *old_tombstones, *replaced], bytes_max, noun, origin
+    )

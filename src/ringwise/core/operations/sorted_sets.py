@@ -17,19 +17,19 @@ from ringwise.core.data.types.or_map import (
 )
 from ringwise.core.data.types.sorted_set import LEX, Range, Ranked, rank_of, ranked
 from ringwise.core.errors import ScoreNotANumber
-from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import contribute, fields_of, remove_fields, with_headroom
 from ringwise.core.operations.row_writes import NewRows, write_rows
+from ringwise.core.operations.working_copy import GT, LT, NX, XX, WorkingCopy
 
 COUNTS_CHANGED = 16  # ZADD with CH
 
 
-def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> int:
+def score_set(working_copy: WorkingCopy, bytes_max: int, conditions: int, *pairs: bytes) -> int:
     """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
     if len(pairs) > AT_ONCE:
-        return in_parts(draft, pairs, lambda part: score_set(draft, bytes_max, conditions, *part))
-    fields = fields_of(SORTED, draft, pairs[::2])
+        return in_parts(working_copy, pairs, lambda part: score_set(working_copy, bytes_max, conditions, *part))
+    fields = fields_of(SORTED, working_copy, pairs[::2])
     count = 0
     adds = False
     chosen: dict[bytes, Payload] = {}
@@ -42,7 +42,7 @@ def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> i
             adds |= old is None
             chosen[member] = payload
     if chosen:
-        _write_entries(draft, fields, chosen, bytes_max if adds else with_headroom(bytes_max))
+        _write_entries(working_copy, fields, chosen, bytes_max if adds else with_headroom(bytes_max))
     return count
 
 
@@ -53,7 +53,9 @@ def _meets(old: float | None, new: float, conditions: int) -> bool:
     return not (conditions & NX or (conditions & GT and new <= old) or (conditions & LT and new >= old))
 
 
-def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payload], bytes_max: int) -> None:
+def _write_entries(
+    working_copy: WorkingCopy, fields: Fields, payloads: Mapping[bytes, Payload], bytes_max: int
+) -> None:
     """Writes an entry for each field, which replaces the known versions of it."""
     new: NewRows = {}
     replaced: list[Sibling] = []
@@ -61,15 +63,17 @@ def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payloa
         entry, covered = fields.replaced_by(name, payload)
         new[name] = fields.kind.entry, entry
         replaced += covered
-    write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun)
+    write_rows(working_copy, fields, new, replaced, bytes_max, fields.kind.noun)
 
 
-def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> float | None:
+def score_increment(
+    working_copy: WorkingCopy, bytes_max: int, conditions: int, member: bytes, amount: Payload
+) -> float | None:
     """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber."""
     # hot path
-    fields = fields_of(SORTED, draft, (member,))
+    fields = fields_of(SORTED, working_copy, (member,))
     field = fields.of(member)
-    actor = draft.dots.last_actor(draft.written)
+    actor = working_copy.dots.last_actor(working_copy.written)
     old = fields.score(member)
     if conditions and not _meets(old, inf, conditions & (NX | XX)):
         return None
@@ -84,43 +88,43 @@ def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes
             own = sum_of_scores((own, score_in(each)))
         else:
             parts.append(score_in(each))
-    contribute(draft, fields, member, field, actor, score_bytes(own), bytes_max)
+    contribute(working_copy, fields, member, field, actor, score_bytes(own), bytes_max)
     return sum_of_scores((*parts, own))
 
 
-def score_remove(draft: Draft, *members: bytes) -> int:
-    return remove_fields(draft, fields_of(SORTED, draft), members)
+def score_remove(working_copy: WorkingCopy, *members: bytes) -> int:
+    return remove_fields(working_copy, fields_of(SORTED, working_copy), members)
 
 
-def score_pop(draft: Draft, count: int, highest: bool) -> Ranked:
+def score_pop(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
     """Removes the members with the lowest or highest scores, and returns them in this order."""
-    fields = fields_of(SORTED, draft)
+    fields = fields_of(SORTED, working_copy)
     members = ranked(fields.scores())
     chosen = list(members[: -count - 1 : -1] if highest else members[:count])
-    remove_fields(draft, fields, [member for _, member in chosen])
+    remove_fields(working_copy, fields, [member for _, member in chosen])
     return chosen
 
 
-def score_take(draft: Draft, count: int, highest: bool) -> Ranked:
+def score_take(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
     """The same for ZMPOP and the blocking pops, as an operation that replies (core/operations/table.py)."""
-    return score_pop(draft, count, highest)
+    return score_pop(working_copy, count, highest)
 
 
-def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> int:
-    fields = fields_of(SORTED, draft)
+def score_remove_range(working_copy: WorkingCopy, by: bytes, start: bytes, stop: bytes) -> int:
+    fields = fields_of(SORTED, working_copy)
     range_ = Range(by, start, stop)
     members = ranked(fields.scores())
     if len(members) > AT_ONCE:
-        check_removal(size_of(draft.written), len(range_.ranks_in(members)), is_scattered=True)
-    return remove_fields(draft, fields, [member for _, member in range_.of(members)])
+        check_removal(size_of(working_copy.written), len(range_.ranks_in(members)), is_scattered=True)
+    return remove_fields(working_copy, fields, [member for _, member in range_.of(members)])
 
 
 def score_remove_part(
-    draft: Draft, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
+    working_copy: WorkingCopy, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
 ) -> tuple[int, list[bytes]]:
     """The same for up to `most` members. Returns how many, and the `rest` with which it goes on, if there is any: the score and
     the name of its first member, and of its last one. So ranks count as they were at the first part."""
-    fields = fields_of(SORTED, draft)
+    fields = fields_of(SORTED, working_copy)
     range_ = Range(by, start, stop)
     members = ranked(fields.scores())
     if rest:
@@ -132,5 +136,5 @@ def score_remove_part(
     part = members[ranks.start : ranks.start + len(ranks[:most])]
     left = ranks[most:]
     ends = [members[left[0]], members[left[-1]]] if left else []
-    count = remove_fields(draft, fields, [member for _, member in (range_.of(part) if by == LEX else part)])
+    count = remove_fields(working_copy, fields, [member for _, member in (range_.of(part) if by == LEX else part)])
     return count, [each for score, member in ends for each in (score_bytes(score), member)]

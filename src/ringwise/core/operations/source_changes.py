@@ -39,7 +39,7 @@ from ringwise.core.data.types.or_stream import Stream, stream_in
 from ringwise.core.errors import NotANumber, ScoreNotANumber
 from ringwise.core.operations import hashes, lists, maps, sets, sorted_sets, streams
 from ringwise.core.operations.copy import forget, has_later_increments, read_context
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 
 class Shown(NamedTuple):
@@ -123,79 +123,83 @@ def takes_away(role: str, change: Change) -> bool:
     return change.after is None or (role == STREAM.entry and change.after.value < stream_rows.ENTRIES)
 
 
-def leave(draft: Draft, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
+def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
     """As `copy.move_out`. Returns a record with the changes that the context has not seen, and whether these have gone, too.
     None, with nothing done, if they are too many."""
-    record = draft.record
-    if is_replaced(role.decode(), record, draft.wall_ms):
-        forget(draft, context)
+    record = working_copy.record
+    if is_replaced(role.decode(), record, working_copy.wall_ms):
+        forget(working_copy, context)
         return b"", False
     if (changes := changes_unseen_by(msgpack.decode(context, type=Context), record)) is None:
         return None
     takes_all = bool(changes) and has_later_increments(record, context)
-    forget(draft, read_context(record) if takes_all else context)
+    forget(working_copy, read_context(record) if takes_all else context)
     return changes, takes_all
 
 
 # -- at the target
 
 
-def put_changes(draft: Draft, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
+def put_changes(working_copy: WorkingCopy, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
     """`expiry_ms`: of the key, which loses it if it is empty for a moment."""
     role = content_type.decode()
     changes = _decode_changes(packed)
-    if is_replaced(role, draft.record, draft.wall_ms) or 0 < expiry_ms <= draft.wall_ms:
+    if is_replaced(role, working_copy.record, working_copy.wall_ms) or 0 < expiry_ms <= working_copy.wall_ms:
         return
-    present = _lookup(role, draft.record, draft.wall_ms)
-    was_empty = not draft.exists()
+    present = _lookup(role, working_copy.record, working_copy.wall_ms)
+    was_empty = not working_copy.exists()
     due: dict[bytes, Shown | None] = {}
     for change in changes:
         is_head = role == STREAM.entry and stream_rows.NAME_LENGTH + change.name == stream_rows.HEAD_NAME
         if is_head or present(change.name) == change.before:
             due[change.name] = change.after
         elif role not in (MEMBER, LIST.entry, STREAM.entry):
-            _add_difference(draft, bytes_max, KINDS[role], change)
+            _add_difference(working_copy, bytes_max, KINDS[role], change)
     written = {name: shown for name, shown in due.items() if shown}
     removed = [name for name in due if name not in written]
     if role == MEMBER:
-        sets.set_add(draft, bytes_max, *written)
-        sets.set_remove(draft, *removed)
+        sets.set_add(working_copy, bytes_max, *written)
+        sets.set_remove(working_copy, *removed)
     elif role in (LIST.entry, STREAM.entry):
-        _put_rows(draft, bytes_max, role, [each.value for each in written.values()], list(due))
+        _put_rows(working_copy, bytes_max, role, [each.value for each in written.values()], list(due))
     else:
-        _put_fields(draft, bytes_max, KINDS[role], written, removed)
-    if was_empty and expiry_ms and draft.exists():
-        draft.expire(expiry_ms)
+        _put_fields(working_copy, bytes_max, KINDS[role], written, removed)
+    if was_empty and expiry_ms and working_copy.exists():
+        working_copy.expire(expiry_ms)
 
 
-def _put_fields(draft: Draft, bytes_max: int, kind: Kind, written: dict[bytes, Shown], removed: list[bytes]) -> None:
+def _put_fields(
+    working_copy: WorkingCopy, bytes_max: int, kind: Kind, written: dict[bytes, Shown], removed: list[bytes]
+) -> None:
     if pairs := [part for name, shown in written.items() for part in (name, shown.value)]:
-        hashes.hash_set(draft, bytes_max, *pairs) if kind is HASH else sorted_sets.score_set(
-            draft, bytes_max, 0, *pairs
+        hashes.hash_set(working_copy, bytes_max, *pairs) if kind is HASH else sorted_sets.score_set(
+            working_copy, bytes_max, 0, *pairs
         )
     if expiries := [(FIELD_EXPIRY, expiry_value(name, at_ms)) for name, (_, at_ms) in written.items() if at_ms]:
-        draft.write_each(expiries, ())
-    (hashes.hash_remove if kind is HASH else sorted_sets.score_remove)(draft, *removed)
+        working_copy.write_each(expiries, ())
+    (hashes.hash_remove if kind is HASH else sorted_sets.score_remove)(working_copy, *removed)
 
 
-def _put_rows(draft: Draft, bytes_max: int, role: str, values: Sequence[bytes], names: Sequence[bytes]) -> None:
-    rows = _rows_in(role, draft.record, draft.wall_ms)
+def _put_rows(
+    working_copy: WorkingCopy, bytes_max: int, role: str, values: Sequence[bytes], names: Sequence[bytes]
+) -> None:
+    rows = _rows_in(role, working_copy.record, working_copy.wall_ms)
     old = [row for name in names if (row := _row_at(rows, name))]
     if isinstance(rows, Stream):
-        streams.stream_merge(draft, bytes_max, values, old)
+        streams.stream_merge(working_copy, bytes_max, values, old)
     elif names:
-        lists.list_merge(draft, bytes_max, values, old)
+        lists.list_merge(working_copy, bytes_max, values, old)
 
 
-def _add_difference(draft: Draft, bytes_max: int, kind: Kind, change: Change) -> None:
+def _add_difference(working_copy: WorkingCopy, bytes_max: int, kind: Kind, change: Change) -> None:
     """Adds the change of a number at the source to a member that was incremented at the target."""
     name, before, after = change
-    if after is None or not maps.fields_of(kind, draft).of(name).counted:
+    if after is None or not maps.fields_of(kind, working_copy).of(name).counted:
         return
     with suppress(NotANumber, ScoreNotANumber):  # then it was a value, and that of the target is newer
         if kind is HASH:
             amount = add(decimal_of(after.value), decimal_of(before.value).copy_negate() if before else 0)
-            hashes.hash_increment(draft, bytes_max, name, amount_text(amount), is_decimal=True)
+            hashes.hash_increment(working_copy, bytes_max, name, amount_text(amount), is_decimal=True)
         else:
             difference = score_from(after.value) - (score_from(before.value) if before else 0.0)
-            sorted_sets.score_increment(draft, bytes_max, 0, name, score_bytes(difference))
+            sorted_sets.score_increment(working_copy, bytes_max, 0, name, score_bytes(difference))

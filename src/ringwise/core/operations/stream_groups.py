@@ -25,8 +25,8 @@ from ringwise.core.data.types.stream_rows import (
     Pending,
     section_of,
 )
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.streams import cursor_at, remove, stream_of, write
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced
 
 NEW = GREATEST_ID  # XREADGROUP with `>`
@@ -80,8 +80,8 @@ class Counts(NamedTuple):
 class _Visit:
     """The changes of a command in which a consumer takes part."""
 
-    def __init__(self, draft: Draft, stream: Stream, group: Group, consumer: bytes) -> None:
-        self.draft = draft
+    def __init__(self, working_copy: WorkingCopy, stream: Stream, group: Group, consumer: bytes) -> None:
+        self.working_copy = working_copy
         self.stream = stream
         self.group = group
         self.consumer = consumer
@@ -105,13 +105,13 @@ class _Visit:
     def advance(self, id_: Id, read: int) -> None:
         """The group has delivered all entries up to an id."""
         ahead = [each for each in self.group.cursors if each.id > id_]
-        value = Group(self.group.name, read, [cursor_at(self.draft, self.stream.epoch(), id_), *ahead]).value()
+        value = Group(self.group.name, read, [cursor_at(self.working_copy, self.stream.epoch(), id_), *ahead]).value()
         self._changed[value[NAME]] = value
 
     def end(self, bytes_max: int) -> None:
         """A stream that is full can still be read, up to half as much again."""
         stream = self.stream
-        now_ms = self.draft.now_ms
+        now_ms = self.working_copy.now_ms
         row = stream.row(rows.consumer_name(self.group.name, self.consumer))
         before = rows.consumer_in(row.value) if row else None
         if before and not self._changed and 0 <= now_ms - before.seen_ms < SEEN_STEP_MS:
@@ -121,7 +121,7 @@ class _Visit:
             Consumer(self.consumer, now_ms, active_ms).value(self.group.name),
             *filter(None, self._changed.values()),
         ]
-        write(self.draft, stream, added, [row, *map(stream.row, self._changed)], bytes_max * 3 // 2)
+        write(self.working_copy, stream, added, [row, *map(stream.row, self._changed)], bytes_max * 3 // 2)
 
 
 def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
@@ -129,43 +129,43 @@ def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
     return [row for section in sections for row in paced(stream.rows(section, section))]
 
 
-def group_set(draft: Draft, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
+def group_set(working_copy: WorkingCopy, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
     """Creates a group, or moves it. A new one replaces what a partition may have left of an earlier one."""
     old = stream.row(rows.group_name(name))
     head = stream.head()
-    added = [Group(name, read, [cursor_at(draft, stream.epoch(), last)]).value()]
+    added = [Group(name, read, [cursor_at(working_copy, stream.epoch(), last)]).value()]
     if stream.head_row() is None:
         added.append(head.value())
-    write(draft, stream, added, [old] if old else _rows_of(stream, name), 0 if old else bytes_max)
+    write(working_copy, stream, added, [old] if old else _rows_of(stream, name), 0 if old else bytes_max)
 
 
-def group_destroy(draft: Draft, stream: Stream, name: bytes) -> None:
-    remove(draft, stream, _rows_of(stream, name))
+def group_destroy(working_copy: WorkingCopy, stream: Stream, name: bytes) -> None:
+    remove(working_copy, stream, _rows_of(stream, name))
 
 
-def consumer_create(draft: Draft, bytes_max: int, stream: Stream, group: Group, name: bytes) -> bool:
+def consumer_create(working_copy: WorkingCopy, bytes_max: int, stream: Stream, group: Group, name: bytes) -> bool:
     if is_new := stream.row(rows.consumer_name(group.name, name)) is None:
-        _Visit(draft, stream, group, name).end(bytes_max)
+        _Visit(working_copy, stream, group, name).end(bytes_max)
     return is_new
 
 
-def consumer_delete(draft: Draft, stream: Stream, group: Group, name: bytes) -> int | None:
+def consumer_delete(working_copy: WorkingCopy, stream: Stream, group: Group, name: bytes) -> int | None:
     """Returns how many entries were pending for it; None if there is no such consumer."""
     if (row := stream.row(rows.consumer_name(group.name, name))) is None:
         return None
     pending = list(stream.pending(group.name, consumer=name))
-    remove(draft, stream, [row, *pending])
+    remove(working_copy, stream, [row, *pending])
     return len(pending)
 
 
 def group_read(
-    draft: Draft, bytes_max: int, name: bytes, consumer: bytes, after: Id, count: int, awaits_ack: bool
+    working_copy: WorkingCopy, bytes_max: int, name: bytes, consumer: bytes, after: Id, count: int, awaits_ack: bool
 ) -> Delivered | None:
     """Delivers NEW entries, or again those behind an id that are pending for the consumer. None if there is no such group."""
-    stream = stream_of(draft)
+    stream = stream_of(working_copy)
     if (group := stream.group(name)) is None:
         return None
-    visit = _Visit(draft, stream, group, consumer)
+    visit = _Visit(working_copy, stream, group, consumer)
     delivered = _deliver(visit, count, awaits_ack) if after == NEW else _deliver_again(visit, after, count)
     visit.end(bytes_max)
     return delivered
@@ -182,7 +182,7 @@ def _deliver(visit: _Visit, count: int, awaits_ack: bool) -> Delivered:
     for last, id_ in pairwise([group.last, *ids]):
         read = counts.read_with(read if is_caught_up else UNKNOWN, last, id_)
         if awaits_ack:
-            visit.give(id_, visit.draft.now_ms, 1)
+            visit.give(id_, visit.working_copy.now_ms, 1)
             visit.is_active = True
     if found or not is_caught_up:
         visit.advance(ids[-1] if len(found) >= count > 0 else max([group.last, *ids]), read)
@@ -195,15 +195,15 @@ def _deliver_again(visit: _Visit, after: Id, count: int) -> Delivered:
     pending = stream.pending(visit.group.name, rows.shifted(after, 1) or after, consumer=visit.consumer)
     for id_, _, _, deliveries in (Pending.of(row.value) for row in islice(pending, count or None)):
         if twins := [each.value for each in stream.between_ids(id_, id_)]:
-            visit.give(id_, visit.draft.now_ms, deliveries + 1)
+            visit.give(id_, visit.working_copy.now_ms, deliveries + 1)
         delivered += twins or [ENTRIES + id_]
     return delivered
 
 
-def group_acknowledge(draft: Draft, stream: Stream, group: bytes, ids: Iterable[Id]) -> int:
+def group_acknowledge(working_copy: WorkingCopy, stream: Stream, group: bytes, ids: Iterable[Id]) -> int:
     section = section_of(PENDING, group)
     found = [row for id_ in dict.fromkeys(ids) if (row := stream.row(section + id_))]
-    remove(draft, stream, found)
+    remove(working_copy, stream, found)
     return len(found)
 
 
@@ -225,7 +225,9 @@ def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
         if pending is not None:
             visit.drop(id_)
         return None
-    if not (claim.forces if pending is None else claim.idle_ms <= max(0, visit.draft.now_ms - pending.delivered_ms)):
+    if not (
+        claim.forces if pending is None else claim.idle_ms <= max(0, visit.working_copy.now_ms - pending.delivered_ms)
+    ):
         return []
     counted = (1 if pending is None else pending.deliveries) + claim.is_delivery
     visit.give(id_, claim.delivered_ms, counted if claim.deliveries < 0 else claim.deliveries)
@@ -234,9 +236,9 @@ def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
 
 
 def group_claim(
-    draft: Draft, bytes_max: int, stream: Stream, group: Group, claim: Claim, ids: Sequence[Id]
+    working_copy: WorkingCopy, bytes_max: int, stream: Stream, group: Group, claim: Claim, ids: Sequence[Id]
 ) -> Delivered:
-    visit = _Visit(draft, stream, group, claim.consumer)
+    visit = _Visit(working_copy, stream, group, claim.consumer)
     if claim.last > group.last:
         visit.advance(claim.last, group.read)
     claimed = [value for id_ in paced(ids, CLAIMED_AT_ONCE) for value in _claim(visit, claim, id_) or ()]
@@ -245,10 +247,10 @@ def group_claim(
 
 
 def group_claim_idle(
-    draft: Draft, bytes_max: int, stream: Stream, group: Group, claim: Claim, start: Id, count: int
+    working_copy: WorkingCopy, bytes_max: int, stream: Stream, group: Group, claim: Claim, start: Id, count: int
 ) -> tuple[Id, Delivered, list[Id]]:
     """Returns where to go on, the claimed entries, and the pending ids that were deleted."""
-    visit = _Visit(draft, stream, group, claim.consumer)
+    visit = _Visit(working_copy, stream, group, claim.consumer)
     deleted = []
     claimed: Delivered = []
     ids = (row.value[rows.PENDING_ID] for row in stream.pending(group.name, start))

@@ -16,9 +16,9 @@ from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.data.types.or_stream import ROW, Stream
 from ringwise.core.data.types.stream_rows import BEYOND, ENTRIES, ENTRY_ID, GREATEST_ID, PART_MAX, Head, Id, make_id
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import replace_all
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import pause
 
 ROW_BYTES = 40  # of the record for each row, beside its value
@@ -35,27 +35,31 @@ class Trim(NamedTuple):
     limit: int = 0  # of removed entries; 0: none
 
 
-def stream_of(draft: Draft) -> Stream:
-    if (stream := or_stream.stream_in(draft.record, draft.wall_ms)) is None:
+def stream_of(working_copy: WorkingCopy) -> Stream:
+    if (stream := or_stream.stream_in(working_copy.record, working_copy.wall_ms)) is None:
         raise WrongType
     return stream
 
 
 def write(
-    draft: Draft, stream: Stream, added: Iterable[bytes], removed: Sequence[Sibling | None], bytes_max: int = 0
+    working_copy: WorkingCopy,
+    stream: Stream,
+    added: Iterable[bytes],
+    removed: Sequence[Sibling | None],
+    bytes_max: int = 0,
 ) -> None:
     """New rows, by their values, in the place of others."""
     new = [(ROW, value) for value in added]
-    marks, replaced = stream.change(bool(new), list(filter(None, removed)))
-    draft.write_each(marks + new, replaced, bytes_max, STREAM.noun)
+    tombstones, replaced = stream.change(bool(new), list(filter(None, removed)))
+    working_copy.write_each(tombstones + new, replaced, bytes_max, STREAM.noun)
 
 
-def remove(draft: Draft, stream: Stream, removed: Sequence[Sibling]) -> None:
+def remove(working_copy: WorkingCopy, stream: Stream, removed: Sequence[Sibling]) -> None:
     """Any number of rows."""
     if len(removed) > AT_ONCE:
-        in_parts(draft, removed, lambda part: write(draft, stream_of(draft), (), part))
+        in_parts(working_copy, removed, lambda part: write(working_copy, stream_of(working_copy), (), part))
     elif removed:
-        write(draft, stream, (), removed)
+        write(working_copy, stream, (), removed)
 
 
 class _Ends:
@@ -63,8 +67,8 @@ class _Ends:
 
     __slots__ = ("added", "head", "last", "new", "number", "size", "start", "stored", "tag", "trimmed")
 
-    def __init__(self, draft: Draft) -> None:
-        self.stored = stored = stream_of(draft)
+    def __init__(self, working_copy: WorkingCopy) -> None:
+        self.stored = stored = stream_of(working_copy)
         self.head = head = stored.head()
         self.last = head.last
         self.added = head.added
@@ -72,7 +76,7 @@ class _Ends:
         self.number = stored.size - self.start - (stored.head_row() is not None)  # of its entries
         self.trimmed: list[Sibling] = []
         self.new: list[bytes] = []
-        self.size = size_of(draft.written)  # in bytes, about
+        self.size = size_of(working_copy.written)  # in bytes, about
         self.tag = b""
 
     def next_id(self, now_ms: int, ms: int, sequence: int) -> Id:
@@ -121,21 +125,21 @@ class _Ends:
     def versions(self) -> int:
         return len(self.new) + len(self.trimmed)
 
-    def write(self, draft: Draft) -> None:
+    def write(self, working_copy: WorkingCopy) -> None:
         head = Head(self.last, self.added, self.head.deleted, self.head.epoch)
-        write(draft, self.stored, [*self.new, head.value()], [*self.trimmed, self.stored.head_row()])
+        write(working_copy, self.stored, [*self.new, head.value()], [*self.trimmed, self.stored.head_row()])
 
 
 def stream_add(
-    draft: Draft, bytes_max: int, creates: bool, ms: int, sequence: int, payload: bytes, trim: Trim | None
+    working_copy: WorkingCopy, bytes_max: int, creates: bool, ms: int, sequence: int, payload: bytes, trim: Trim | None
 ) -> tuple[Id, int] | None:
     """Returns the id, and how many entries were removed; None if the key stays absent."""
     # hot path
-    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
-    if not (creates or ends.stored.size or draft.sum):
+    ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
+    if not (creates or ends.stored.size or working_copy.sum):
         return None
-    id_ = ends.next_id(draft.now_ms, ms, sequence)
-    ends.tag = ends.tag or tag_of(draft.dots.prefix, draft.clock.issue()) + b"\0"
+    id_ = ends.next_id(working_copy.now_ms, ms, sequence)
+    ends.tag = ends.tag or tag_of(working_copy.dots.prefix, working_copy.clock.issue()) + b"\0"
     value = b"".join((ENTRIES, id_, ends.tag, payload))
     size = ends.size + len(value) + ROW_BYTES
     if count := ends.excess(trim, (value,)) if trim else 0:
@@ -149,59 +153,66 @@ def stream_add(
             if at:
                 pause()
         size -= sum(map(len, [*ends.new, value][: count - stored])) + ROW_BYTES * count
-    if size > bytes_max and size > max(ends.size, bytes_max + hidden_bytes(draft.written, STREAM.entry)):
+    if size > bytes_max and size > max(ends.size, bytes_max + hidden_bytes(working_copy.written, STREAM.entry)):
         if trim and trim.block > 1:  # the block for which it waits would never fill
-            return stream_add(draft, bytes_max, creates, ms, sequence, payload, trim._replace(block=1))
+            return stream_add(working_copy, bytes_max, creates, ms, sequence, payload, trim._replace(block=1))
         raise CollectionTooLarge(size, bytes_max, STREAM.noun)
     ends.new.append(value)
     ends.last, ends.added, ends.number, ends.size = id_, min(ends.added + 1, rows.COUNT_MAX), ends.number + 1, size
-    draft.sum = ends
+    working_copy.sum = ends
     if count > AT_ONCE:
-        _remove_oldest(draft, count)
+        _remove_oldest(working_copy, count)
     elif count:
         ends.remove(count, oldest)
     return id_, count
 
 
-def _remove_oldest(draft: Draft, count: int) -> None:
+def _remove_oldest(working_copy: WorkingCopy, count: int) -> None:
     if count > AT_ONCE:
-        in_parts(draft, range(count), lambda part: _remove_oldest(draft, len(part)))
+        in_parts(working_copy, range(count), lambda part: _remove_oldest(working_copy, len(part)))
     else:
-        ends = _Ends(draft)
+        ends = _Ends(working_copy)
         ends.remove(count, ends.oldest(count))
-        ends.write(draft)
+        ends.write(working_copy)
 
 
-def stream_trim(draft: Draft, most: int, length: int, below: bytes, block: int, limit: int) -> tuple[int, bytes]:
+def stream_trim(
+    working_copy: WorkingCopy, most: int, length: int, below: bytes, block: int, limit: int
+) -> tuple[int, bytes]:
     """Removes up to `most` entries. Returns how many; and if the trim has more to remove, the `below` with which it goes on."""
-    ends = _Ends(draft)
+    ends = _Ends(working_copy)
     if not (count := ends.excess(Trim(length, below, block, limit))):
         return 0, b""
     rest = ends.stored.entry(ends.start + count - 1).value[ENTRY_ID.start : rows.NAME.stop] + BEYOND
     ends.check_trim(min(count, most))
-    _remove_oldest(draft, min(count, most))
+    _remove_oldest(working_copy, min(count, most))
     return min(count, most), rest if count > most else b""
 
 
-def stream_delete(draft: Draft, stream: Stream, ids: Sequence[Id]) -> int:
+def stream_delete(working_copy: WorkingCopy, stream: Stream, ids: Sequence[Id]) -> int:
     """Returns how many of the ids there were."""
     if len(ids) > AT_ONCE:
-        return in_parts(draft, ids, lambda part: stream_delete(draft, stream_of(draft), part))
+        return in_parts(working_copy, ids, lambda part: stream_delete(working_copy, stream_of(working_copy), part))
     found = {id_: twins for id_ in ids if (twins := list(stream.between_ids(id_, id_)))}
     if found:
         head = stream.head()
         removed = [each for twins in found.values() for each in twins]
-        write(draft, stream, [head._replace(deleted=max(head.deleted, *found)).value()], [*removed, stream.head_row()])
+        write(
+            working_copy,
+            stream,
+            [head._replace(deleted=max(head.deleted, *found)).value()],
+            [*removed, stream.head_row()],
+        )
     return len(found)
 
 
-def stream_set_head(draft: Draft, stream: Stream, head: Head) -> None:
-    write(draft, stream, [head.value()], [stream.head_row()])
+def stream_set_head(working_copy: WorkingCopy, stream: Stream, head: Head) -> None:
+    write(working_copy, stream, [head.value()], [stream.head_row()])
 
 
-def cursor_at(draft: Draft, epoch: bytes, id_: Id) -> rows.Cursor:
-    """Of a group that has delivered all entries of the draft up to an id."""
-    return rows.Cursor(id_, epoch, *versions.seen_dots(draft.record).lists())
+def cursor_at(working_copy: WorkingCopy, epoch: bytes, id_: Id) -> rows.Cursor:
+    """Of a group that has delivered all entries of the working copy up to an id."""
+    return rows.Cursor(id_, epoch, *versions.seen_dots(working_copy.record).lists())
 
 
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
@@ -223,22 +234,24 @@ def copied_rows(stream: Stream) -> list[bytes]:
     return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
 
 
-def stream_store(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
+def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
     """Replaces everything that is known by this stream."""
 
     def begin(part: Sequence[bytes]) -> None:
-        replace_all(draft, STREAM, bytes_max, [(ROW, value) for value in part])
+        replace_all(working_copy, STREAM, bytes_max, [(ROW, value) for value in part])
 
     if len(others := [value for value in values if not value.startswith(rows.GROUPS)]) > AT_ONCE:
-        in_parts(draft, others, lambda part: write(draft, stream_of(draft), part, (), bytes_max), begin)
+        in_parts(
+            working_copy, others, lambda part: write(working_copy, stream_of(working_copy), part, (), bytes_max), begin
+        )
     else:
         begin(others)
-    _put_groups(draft, bytes_max, values)
+    _put_groups(working_copy, bytes_max, values)
 
 
-def stream_load(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
+def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
     """Puts rows in the place of those with their names. Their idle times begin now, and the last id does not fall."""
-    stream = stream_of(draft)
+    stream = stream_of(working_copy)
     new = {}
     head = stream.head()
     for value in values:
@@ -249,31 +262,39 @@ def stream_load(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
             given = Head.of(value)
             head = Head(max(head.last, given.last), given.added, given.deleted, head.epoch)
         elif not value.startswith(rows.GROUPS):
-            new[value[rows.NAME]] = rows.with_time(value, draft.now_ms)
-    write(draft, stream, [*new.values(), head.value()], [*map(stream.row, new), stream.head_row()], bytes_max)
-    _put_groups(draft, bytes_max, values)
+            new[value[rows.NAME]] = rows.with_time(value, working_copy.now_ms)
+    write(working_copy, stream, [*new.values(), head.value()], [*map(stream.row, new), stream.head_row()], bytes_max)
+    _put_groups(working_copy, bytes_max, values)
 
 
-def stream_merge(draft: Draft, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]) -> None:
+def stream_merge(
+    working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]
+) -> None:
     """Puts rows of the stream that this one was copied from. Groups also deliver entries that come below the last id."""
-    stream = stream_of(draft)
+    stream = stream_of(working_copy)
     head = stream.head()
     new = [each for each in values if not each.startswith((rows.GROUPS, rows.HEAD))]
     for value in values:
         if value.startswith(ENTRIES):
-            epoch = head.epoch if value[ENTRY_ID] > head.last else tag_of(draft.dots.prefix, draft.clock.issue())
+            epoch = (
+                head.epoch
+                if value[ENTRY_ID] > head.last
+                else tag_of(working_copy.dots.prefix, working_copy.clock.issue())
+            )
             head = Head(max(head.last, value[ENTRY_ID]), min(head.added + 1, rows.COUNT_MAX), head.deleted, epoch)
         elif value.startswith(rows.HEAD):
             last, added, deleted, _ = Head.of(value)
             head = Head(max(head.last, last), max(head.added, added), max(head.deleted, deleted), head.epoch)
-    write(draft, stream, [*new, head.value()], list(dict.fromkeys([*removed, stream.head_row()])), bytes_max)
-    _put_groups(draft, bytes_max, values)
+    write(working_copy, stream, [*new, head.value()], list(dict.fromkeys([*removed, stream.head_row()])), bytes_max)
+    _put_groups(working_copy, bytes_max, values)
 
 
-def _put_groups(draft: Draft, bytes_max: int, values: Iterable[bytes]) -> None:
+def _put_groups(working_copy: WorkingCopy, bytes_max: int, values: Iterable[bytes]) -> None:
     """They come in a write of their own, because their cursors need the dots of the entries."""
     if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:
-        stream = stream_of(draft)
+        stream = stream_of(working_copy)
         epoch = stream.epoch()
-        moved = [rows.Group(each.name, each.read, [cursor_at(draft, epoch, each.last)]) for each in groups.values()]
-        write(draft, stream, [each.value() for each in moved], list(map(stream.row, groups)), bytes_max)
+        moved = [
+            rows.Group(each.name, each.read, [cursor_at(working_copy, epoch, each.last)]) for each in groups.values()
+        ]
+        write(working_copy, stream, [each.value() for each in moved], list(map(stream.row, groups)), bytes_max)

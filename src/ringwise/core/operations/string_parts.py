@@ -27,7 +27,7 @@ from ringwise.core.data.strings.pages import Edit, Pages
 from ringwise.core.data.types.counter import EXPIRY, VisibleValue, is_value
 from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.errors import ValueTooLong, WrongType
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 
 Text: TypeAlias = bytes | memoryview | Pages  # it has a length, and slices
 
@@ -57,36 +57,38 @@ def text_of(record: bytes, wall_ms: int) -> Text | None:
     return versions.value_of(record, wall_ms)
 
 
-def append(draft: Draft, suffix: bytes, bytes_max: int) -> int:
+def append(working_copy: WorkingCopy, suffix: bytes, bytes_max: int) -> int:
     """Returns the new length."""
-    old, text = old_string(draft)
-    return edit(draft, old, text, [(len(text), suffix)], bytes_max)
+    old, text = old_string(working_copy)
+    return edit(working_copy, old, text, [(len(text), suffix)], bytes_max)
 
 
-def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int) -> int:
+def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: int) -> int:
     """Returns the new length. Zero bytes fill a gap. Without bytes, nothing changes."""
     if not part:
-        return len(text_of(draft.record, draft.wall_ms) or b"")
+        return len(text_of(working_copy.record, working_copy.wall_ms) or b"")
     if offset + len(part) > bytes_max:
         raise ValueTooLong(offset + len(part), bytes_max)
-    return edit(draft, *old_string(draft), [(offset, part)], bytes_max)
+    return edit(working_copy, *old_string(working_copy), [(offset, part)], bytes_max)
 
 
-def old_string(draft: Draft) -> tuple[Sibling | Write, bytes | Pages]:
+def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Pages]:
     """The version whose type, flags and expiry a change keeps, and its value. Raises WrongType."""
-    large = as_large(draft.record)
-    old = draft.string() if large is None else versions.visible_version(large.head, draft.wall_ms)
+    large = as_large(working_copy.record)
+    old = working_copy.string() if large is None else versions.visible_version(large.head, working_copy.wall_ms)
     if old is None:
-        return Write(b"", expiry_ms=draft.default_expiry_ms), b""
+        return Write(b"", expiry_ms=working_copy.default_expiry_ms), b""
     if old.content_type == ESTIMATE:
         raise WrongType  # its bytes are not those that a client reads
     return old, old.value if large is None else large.pages
 
 
-def edit(draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int) -> int:
+def edit(
+    working_copy: WorkingCopy, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int
+) -> int:
     """Writes the result of `old_string` with these edits as a new version. Returns its length."""
     # hot path
-    record = draft.record
+    record = working_copy.record
     size = max(len(text), *[offset + len(part) for offset, part in edits])
     if size > bytes_max:
         raise ValueTooLong(size, bytes_max)
@@ -95,7 +97,7 @@ def edit(draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Ed
         value = bytearray(text.ljust(size, b"\0"))
         for offset, part in edits:
             value[offset : offset + len(part)] = part
-        draft.write(Write(bytes(value), old.content_type, old.flags, old.expiry_ms))
+        working_copy.write(Write(bytes(value), old.content_type, old.flags, old.expiry_ms))
         return size
     last = None
     if isinstance(text, Pages) or text == patches.value_to_patch(record):  # else it has expired, or is a sum
@@ -103,6 +105,6 @@ def edit(draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Ed
         last = large_string.revised(before, [(record[:CHECKSUM_BYTES], edits)], size)
     pages = text if isinstance(text, Pages) else Pages.of(text)
     write = Write(b"", old.content_type, old.flags, old.expiry_ms)
-    head = draft.dots.write(head_of(record), write, draft.stamp or draft.clock.issue())
-    draft.record = large_string.create(head, pages.edited(edits), last)
+    head = working_copy.dots.write(head_of(record), write, working_copy.stamp or working_copy.clock.issue())
+    working_copy.record = large_string.create(head, pages.edited(edits), last)
     return size

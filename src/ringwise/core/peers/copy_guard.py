@@ -4,16 +4,17 @@ Each Hello has the lineage of its sender (core/cluster/lineage.py), and the proc
 the same reason to refuse a link. A link may outlive its process, so it counts against a second process only once it has answered:
 
     second process                       peer                         first process
-          |── Hello ──────────────────────▶|── TellMark ───────────────────▶|
+          |── Hello ──────────────────────▶|── TellDiskMark ───────────────────▶|
           |◀─ Hello: there is a link ──────|                                |    Undecided: its clients wait
-          |                                |◀─ MarkReply ───────────────────|    Without an answer, the peer breaks that link.
+          |                                |◀─ DiskMarkReply ───────────────────|    Without an answer, the peer breaks that link.
           |◀─ Hello: it has answered ──────|                                     Duplicate
 
 Invariants
 - A node gives up only before it has served with a link to a member, and only on the word of a peer that it accepts itself.
-- A node that is no member yet believes no mark. When it takes the first mark of a member, it judges that member's links again.
+- A node that is no member yet believes no disk mark. When it takes the first disk mark of a member, it judges that member's
+  links again.
 - A node never gives up for `Forked`, because it cannot know which side is the copy.
-- A Hello that lacks a mark is always refused. But it accuses its sender only if it cannot be older than that mark.
+- A Hello that lacks a disk mark is always refused. But it accuses its sender only if it cannot be older than that disk mark.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from math import inf
 from ringwise.core.cluster.lineage import (
     RUN_BYTES,
     Copy,
+    DiskMark,
     Duplicate,
     Forked,
-    Mark,
     Outdated,
     Overtaken,
     Undecided,
@@ -35,9 +36,9 @@ from ringwise.core.cluster.lineage import (
 )
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
+from ringwise.core.peers.disk_marks import DiskMarkFile, DiskMarks
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.marks import MarkFile, Marks
-from ringwise.core.peers.messages import Hello, KnownMarks, MarkReply, NodeId, Origin
+from ringwise.core.peers.messages import DiskMarkReply, Hello, KnownDiskMarks, NodeId, Origin
 from ringwise.core.peers.requests import Peers
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.timers import Signal
@@ -48,7 +49,7 @@ SHOWN_MS = (
     60_000.0  # A second process or another copy of the cluster stays a condition for so long after its last Hello.
 )
 RIVALS_MAX = 16
-OVERTAKING_MS = 5_000.0  # A Hello may arrive so long after a later mark. Links that lack one are closed earlier.
+OVERTAKING_MS = 5_000.0  # A Hello may arrive so long after a later disk mark. Links that lack one are closed earlier.
 
 
 @dataclass(eq=False, slots=True)
@@ -79,7 +80,7 @@ class CopyGuard:
 
     def __init__(
         self,
-        marks: Marks,
+        disk_marks: DiskMarks,
         peers: Peers,
         topology: Topology,
         conditions: Conditions,
@@ -91,7 +92,7 @@ class CopyGuard:
         self.witness_heals = False
         self.rival_address: tuple[str, int] | None = None  # The witness knows the member at this other address.
         self.heals: Callable[[], bool] = lambda: False  # It tells an outdated node that healing can refill it (T10).
-        self._marks = marks
+        self._disk_marks = disk_marks
         self._peers = peers
         self._topology = topology
         self._conditions = conditions
@@ -105,13 +106,14 @@ class CopyGuard:
         self._relinking: dict[NodeId, float] = {}  # These have ended their doubt, but cannot get requests yet.
         self._has_served = False  # It has been released, and has had a link to a member since.
         self._is_member = peers.me in topology.members
-        self._admission: tuple[NodeId, KnownMarks] | None = None  # This is the last word of a member that admits it.
+        # This is the last word of a member that admits it.
+        self._admission: tuple[NodeId, KnownDiskMarks] | None = None
         self._shown: dict[Copy, tuple[Hello, float]] = {}  # These are conditions until the given time.
 
-    def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
-        """Begins to make marks, and to judge Hellos. The arguments are those of `Marks.start`."""
+    def start(self, file: DiskMarkFile, random_bytes: Callable[[int], bytes]) -> None:
+        """Begins to make disk marks, and to judge Hellos. The arguments are those of `DiskMarks.start`."""
         self._id = random_bytes(RUN_BYTES)
-        self._marks.start(file, random_bytes)
+        self._disk_marks.start(file, random_bytes)
         self._peers.timers.add(self._expire, self._changed)
         self._update_hold()
 
@@ -139,7 +141,7 @@ class CopyGuard:
         duplicates = [rival for each in linked.values() for rival in each.rivals if each.outlives(rival)]
         ids = {node: each.id for node, each in linked.items()}
         addresses = {node: member.address for node, member in self._topology.members.items()}
-        return Origin(self._id, self._marks.lineage, ids, duplicates, self.heals(), addresses)
+        return Origin(self._id, self._disk_marks.lineage, ids, duplicates, self.heals(), addresses)
 
     def judge(self, hello: Hello, link: Link | None) -> Copy | None:
         """Returns why the link of this Hello has to be closed, or None. It may set `verdict`."""
@@ -171,38 +173,38 @@ class CopyGuard:
 
     def believes(self, node: NodeId, address: tuple[str, int]) -> bool:
         """Returns whether a packet of gossip may be from this member: an accepted Hello has had its address."""
-        if not self._marks.is_in_force:
+        if not self._disk_marks.is_in_force:
             return True
         return self.verdict is None and node in self._processes and self._processes[node].address == address
 
-    def receive_reply(self, link: Link, message: MarkReply) -> None:
+    def receive_reply(self, link: Link, message: DiskMarkReply) -> None:
         process = self._processes.get(link.peer)
         if process is not None and link in process.links:
             process.answered = max(process.answered, message.number)
             process.silent_ms = inf
-        self._marks.receive_reply(link, message)
+        self._disk_marks.receive_reply(link, message)
 
     # -- new members
 
     def apply_topology(self) -> None:
-        """Gives new members the marks of all, before they hear that they are admitted."""
-        new = self._marks.apply_topology()
+        """Gives new members the disk marks of all, before they hear that they are admitted."""
+        new = self._disk_marks.apply_topology()
         was_member = self._is_member
         self._is_member = self._peers.me in self._topology.members
         if self._is_member and not was_member:
-            self._take_first_marks()
-        elif new and self._marks.is_in_force:
+            self._take_first_disk_marks()
+        elif new and self._disk_marks.is_in_force:
             linked = {node: each.id for node, each in self._processes.items() if self._holds_place(node)}
             for member in sorted(new):
-                self._peers.post_over_any_link(member, KnownMarks(self._marks.known, linked))
+                self._peers.post_over_any_link(member, KnownDiskMarks(self._disk_marks.known, linked))
 
-    def receive_known(self, link: Link, message: KnownMarks) -> None:
+    def receive_known(self, link: Link, message: KnownDiskMarks) -> None:
         if self._is_member:
             self._adopt(link.peer, message.known, message.linked)
         else:
             self._admission = link.peer, message
 
-    def _take_first_marks(self) -> None:
+    def _take_first_disk_marks(self) -> None:
         """The member that admits this node has the first word, because the seeds may include copies. Its message may be lost, so
         the Hellos follow, with the newest document first. Of two forks with the same epoch, neither is believed."""
         if self._admission is not None:
@@ -219,16 +221,17 @@ class CopyGuard:
             if process.address is not None and not is_forked:
                 self._adopt(node, lineage.known, process.origin.linked)
 
-    def _adopt(self, peer: NodeId, known: dict[NodeId, Mark], linked: dict[NodeId, bytes]) -> None:
-        """Takes the marks that this node lacks, and breaks the links that were accepted for want of them. The next Hello decides.
+    def _adopt(self, peer: NodeId, known: dict[NodeId, DiskMark], linked: dict[NodeId, bytes]) -> None:
+        """Takes the disk marks that this node lacks, and breaks the links that were accepted for want of them. The next
+        Hello decides.
 
-        The Hello of an honest process may be older than the mark. So a process to which the peer has a link keeps its links.
+        The Hello of an honest process may be older than the disk mark. So a process to which the peer has a link keeps its links.
         """
-        for member, mark in self._marks.adopt(known).items():
+        for member, disk_mark in self._disk_marks.adopt(known).items():
             process = self._processes.get(member)
             if process is None or member == peer:
                 continue
-            if not (linked[member] == process.id if member in linked else process.origin.lineage.contains(mark)):
+            if not (linked[member] == process.id if member in linked else process.origin.lineage.contains(disk_mark)):
                 process.address = None
                 self._break_links(process)
 
@@ -240,7 +243,7 @@ class CopyGuard:
         topology = self._topology
         if peer in topology.former or me not in topology.members:
             return None  # A former member needs the link to hear that it is none.
-        kind, member = compare(me, self._marks.lineage, peer, origin.lineage) or (None, None)
+        kind, member = compare(me, self._disk_marks.lineage, peer, origin.lineage) or (None, None)
         if kind is Forked:
             return Forked(peer, hello.name)
         if self._holds_place(peer) and (process := self._processes[peer]).id != origin.process:
@@ -255,21 +258,22 @@ class CopyGuard:
         return Outdated(me, topology.name_of(me)) if member == me else None
 
     def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
-        """Returns whether the last mark of the peer has just arrived, and may be from the process of this Hello.
+        """Returns whether the last disk mark of the peer has just arrived, and may be from the process of this Hello.
 
-        A machine that is put back with its memory keeps its process. But it can tell no more marks, so it is soon `Outdated`.
+        A machine that is put back with its memory keeps its process. But it can tell no more disk marks, so it is soon
+        `Outdated`.
         """
         process = self._processes.get(peer)
         now = self._peers.now
         if process is not None and process.id != origin.process:
             return False
-        return now.now_ms - self._marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
+        return now.now_ms - self._disk_marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
 
     def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
         """The Hello has this node's own id. Of two such processes, the one at the recorded address stays."""
         members = self._topology.members
         member = members.get(hello.node)
-        if origin.process == self._id or member is None or len(members) == 1 or not self._marks.is_in_force:
+        if origin.process == self._id or member is None or len(members) == 1 or not self._disk_marks.is_in_force:
             return None
         return Duplicate(member.id, member.name)
 
@@ -279,10 +283,15 @@ class CopyGuard:
 
     def _holds_place(self, node: NodeId) -> bool:
         process = self._processes.get(node)
-        return process is not None and process.is_linked and node in self._topology.members and self._marks.is_in_force
+        return (
+            process is not None
+            and process.is_linked
+            and node in self._topology.members
+            and self._disk_marks.is_in_force
+        )
 
     def _question(self, process: _Process, rival: bytes) -> None:
-        numbers = [self._marks.ask(link) for link in process.links if link.connected()]
+        numbers = [self._disk_marks.ask(link) for link in process.links if link.connected()]
         process.rivals.setdefault(rival, numbers[0])
         if len(process.rivals) > RIVALS_MAX:
             del process.rivals[next(iter(process.rivals))]
@@ -323,7 +332,7 @@ class CopyGuard:
 
     def _update_hold(self) -> None:
         is_held = self.is_starting or self.verdict is not None
-        self._marks.allow_run(not is_held)
+        self._disk_marks.allow_run(not is_held)
         self._hold(is_held)
 
     def _break_links(self, *processes: _Process) -> None:

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
-from ringwise.core.cluster.lineage import Lineage, Mark
+from ringwise.core.cluster.lineage import DiskMark, Lineage
 from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections.amending import Amendment
-from ringwise.core.data.collections.building import Part
+from ringwise.core.data.collections.building import CollectionChunk
 from ringwise.core.data.merging.versions import Write as WriteSpec
 from ringwise.core.data.record import bytes_header, encoded
 from ringwise.core.data.row_batch import RowBatch
@@ -93,24 +93,24 @@ class Hello(_Message, frozen=True, tag=1):
     origin: Origin | None = None  # Releases before 0.8.0 do not tell it.
 
 
-class TellMark(_Message, frozen=True, tag=180):
-    """Tells the last mark of the sender, and asks for a MarkReply (T9)."""
+class TellDiskMark(_Message, frozen=True, tag=180):
+    """Tells the last disk mark of the sender, and asks for a DiskMarkReply (T9)."""
 
     number: int
-    mark: Mark
+    disk_mark: DiskMark
     is_awaited: bool  # The receiver stores it at once, and then answers again.
 
 
-class MarkReply(_Message, frozen=True, tag=181):
+class DiskMarkReply(_Message, frozen=True, tag=181):
     number: int
-    stored: int  # This is the counter of the asker's last mark on the disk of the sender.
-    save_ms: int  # The last save of the sender's marks has taken so long.
+    stored: int  # This is the counter of the asker's last disk mark on the disk of the sender.
+    save_ms: int  # The last save of the sender's disk marks has taken so long.
 
 
-class KnownMarks(_Message, frozen=True, tag=182):
-    """Gives a node that is being admitted the last mark of each member."""
+class KnownDiskMarks(_Message, frozen=True, tag=182):
+    """Gives a node that is being admitted the last disk mark of each member."""
 
-    known: dict[NodeId, Mark]
+    known: dict[NodeId, DiskMark]
     linked: dict[NodeId, bytes]  # It has the same meaning as in `Origin`.
 
 
@@ -143,10 +143,10 @@ class WriteReply(Answer, frozen=True, tag=3):
     positions: list[int]
     higher: list[tuple[int, int]]
     refused: list[tuple[int, int]]
-    term: int = 0  # as in Granted, when it stored them; 0 if nothing was reserved there
-    contested: list[int] = []  # positions of `higher` whose key is reserved there, or whose write is replaced
-    holders: list[NodeId] = []  # of their keys; b"": the write is replaced, or a step that has read it is proposed
-    hidden: list[tuple[int, bytes]] = []  # (position, a SET that came while its key was reserved, and does not show)
+    term: int = 0  # as in Granted, when it stored them; 0 if nothing was leased there
+    contested: list[int] = []  # positions of `higher` whose key is leased there, or whose write is replaced
+    leaseholders: list[NodeId] = []  # of their keys; b"": the write is replaced, or a step that has read it is proposed
+    hidden: list[tuple[int, bytes]] = []  # (position, a SET that came while its key was leased, and does not show)
     pending: list[int] = []  # This is as in a ReadReply, and only for plain SETs.
 
 
@@ -568,26 +568,26 @@ class FetchReply(Answer, frozen=True, tag=22):
     refused: int  # 0, or why there is none
 
 
-class StagePart(_Request, frozen=True, tag=85):
-    """The next part of a large copy, for an owner of its target (V11)."""
+class StageChunk(_Request, frozen=True, tag=85):
+    """The next chunk of a large copy, for an owner of its target (V11)."""
 
     slot: int
     row_key: bytes
     actor: bytes  # of its versions. It names the copy
     role: str
     number: int
-    part: Part
+    chunk: CollectionChunk
 
 
 class AmendStaged(_Request, frozen=True, tag=230):
-    """The next part of a large copy that is made from an earlier one. An owner without that refuses with LACKING."""
+    """The next chunk of a large copy that is made from an earlier one. An owner without that refuses with LACKING."""
 
     slot: int
     row_key: bytes
     actor: bytes  # of its new versions. It names the copy
     earlier: bytes  # the actor that names the earlier copy
     number: int
-    part: Amendment
+    chunk: Amendment
 
 
 class FindStaged(_Request, frozen=True, tag=86):
@@ -602,12 +602,12 @@ class StagedReply(Answer, frozen=True, tag=87):
     refused: int
 
 
-class Reserve(_Request, frozen=True, tag=30):
-    """Releases the keys that the sender has reserved with a smaller id, and then reserves keys (R11). Both by row key."""
+class AcquireLease(_Request, frozen=True, tag=30):
+    """Releases the keys that the sender has leased with a smaller id, and then leases keys (R11). Both by row key."""
 
     slots: dict[bytes, int]
     released: dict[bytes, bytes]  # the checksum of what the sender has written, or b""
-    stamp: int = 0  # the sender's greatest, so that the next holder's time is later
+    stamp: int = 0  # the sender's greatest, so that the next leaseholder's time is later
     ballot: bytes = b""  # to be promised with some of the grants (R12)
     compared: dict[bytes, bytes] = {}  # for each of these: the row key of the record that its steps will use
     withdrawn: dict[bytes, bytes] = {}  # ballots that were asked for in this way, and under which nothing is proposed
@@ -616,7 +616,7 @@ class Reserve(_Request, frozen=True, tag=30):
 
 
 class Granted(_Message, frozen=True, tag=31):
-    """The sender of a Reserve holds these keys. It waits for the others, which later messages with this id grant."""
+    """The sender of a AcquireLease holds these keys. It waits for the others, which later messages with this id grant."""
 
     id: int
     checksums: dict[bytes, bytes]  # by row key
@@ -626,8 +626,8 @@ class Granted(_Message, frozen=True, tag=31):
     promised: dict[bytes, bytes] = {}  # for each grant that brings a promise: the checksum of the compared record
 
 
-class Vouch(_Message, frozen=True, tag=90):
-    """Renews the sender's reservation of a key, and asks whether its write was the only one (R11)."""
+class ConfirmLease(_Message, frozen=True, tag=90):
+    """Renews the sender's lease of a key, and asks whether its write was the only one (R11)."""
 
     id: int
     slot: int
@@ -635,26 +635,26 @@ class Vouch(_Message, frozen=True, tag=90):
     written: bytes  # the checksum; b"": it only renews, and needs no answer
 
 
-class Vouched(Answer, frozen=True, tag=91):
-    vouches: bool
+class ConfirmReply(Answer, frozen=True, tag=91):
+    confirms: bool
 
 
-class RollCall(_Message, frozen=True, tag=111):
-    """Asks for `Present`, and that later writes in these slots get greater stamps (R11)."""
+class BarrierRequest(_Message, frozen=True, tag=111):
+    """Asks for `BarrierReply`, and that later writes in these slots get greater stamps (R11)."""
 
     id: int
     stamp: int
     slots: list[int]
 
 
-class Present(_Message, frozen=True, tag=112):
-    """The sender of the roll call has acknowledged the earlier writes in its slots."""
+class BarrierReply(_Message, frozen=True, tag=112):
+    """The sender of the write barrier has acknowledged the earlier writes in its slots."""
 
     id: int
 
 
 class Wanted(_Message, frozen=True, tag=92):
-    """Another node waits for a reservation that the receiver keeps (R12)."""
+    """Another node waits for a lease that the receiver keeps (R12)."""
 
     name: bytes
 
@@ -662,9 +662,9 @@ class Wanted(_Message, frozen=True, tag=92):
 class _AboutStep(_Request, frozen=True):
     slot: int
     scope: int  # of the level (R10)
-    name: bytes  # the row key under which the group is reserved
+    name: bytes  # the row key under which the group is leased
     ballot: bytes
-    keeps: bool  # the sender keeps its reservation until it is wanted
+    keeps: bool  # the sender keeps its lease until it is wanted
 
 
 class PrepareStep(_AboutStep, frozen=True, tag=93):
@@ -705,14 +705,15 @@ class StepVote(Answer, frozen=True, tag=95):
     changes: bytes = b""  # of that ballot, unless they are settled
     differing: list[int] = []  # positions of the compared records
     has_doubt: bool = False  # it has not heard how an earlier ballot has ended
-    crossing: bytes = NO_BALLOT  # of an open step in the other lane, whose holder is in the same data centre
+    crossing: bytes = NO_BALLOT  # of an open step in the other lane, whose leaseholder is in the same data centre
     is_logged: bool = True
     # The row keys and the records of plain SETs that the accepted changes have not seen (R11).
     passed: tuple[tuple[bytes, bytes], ...] = ()
 
 
 class StepQuestions(_Message, frozen=True, tag=98):
-    """The prepares and accepts of one turn, such as those of the parts of a step across groups (R17). Each gets its own vote."""
+    """The prepares and accepts of one turn, such as those of the participants of a step across groups (R17). Each gets its
+    own vote."""
 
     id: int
     questions: list[PrepareStep | AcceptStep]  # either all are synced, or none is
@@ -844,14 +845,14 @@ class BackupStage(_Message, frozen=True, tag=76):
     stage: int | None = None
 
 
-# An ORDER is for a part (core/transactions/orders.py), and a WATCH is about the keys that match a pattern. RELEASE says that
-# the transaction has committed.
+# An ORDER is for a participant (core/transactions/orders.py), and a WATCH is about the keys that match a pattern. RELEASE
+# says that the transaction has committed.
 ABORT, RELEASE, ALIVE, WATCH, ORDER = 4, 5, 6, 8, 9
 WORKING = "WORKING"  # A reply with this code only says that the real one is still to come.
 
 
-class PartRequest(_Message, frozen=True, tag=122):
-    """From the coordinator of a step across groups to the holder of a part (core/transactions/)."""
+class ParticipantRequest(_Message, frozen=True, tag=122):
+    """From the coordinator of a step across groups to the leaseholder of a participant (core/transactions/)."""
 
     id: int
     stamp: int
@@ -864,7 +865,7 @@ class PartRequest(_Message, frozen=True, tag=122):
     commands: bytes = b""
 
 
-class PartReply(Answer, frozen=True, tag=123):
+class ParticipantReply(Answer, frozen=True, tag=123):
     stamp: int
     code: str  # of an error, whose text is the data
     data: bytes

@@ -3,8 +3,8 @@
     exclude other nodes ─▶ the steps that wait here run ─▶ their messages leave, and their replies
         ─▶ the nodes of the subscribers acknowledge them ─▶ the next node may publish
 
-A message leaves from the node of its client, so that it keeps its place among the others of that connection. The exclusion is not
-the reservation of the key: steps that publish nothing wait for no subscriber.
+A message leaves from the node of its client, so that it keeps its place among the others of that connection. The mutex is not
+the lease of the key: steps that publish nothing wait for no subscriber.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ Leave: TypeAlias = Callable[[Iterable[Channel]], None]  # a step has ended, and 
 
 
 class Exclude(Protocol):
-    """`Exclusions.enter` (core/leases/exclusion.py)."""
+    """`Mutexes.enter` (core/leases/mutex.py)."""
 
     def __call__(
         self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Callable[[], None]], None]
     ) -> None: ...
 
 
-def exclusion_name(group: bytes) -> bytes:
-    """The name of a grouped bucket is empty, and is that of its reservation."""
+def mutex_name(group: bytes) -> bytes:
+    """The name of a grouped bucket is empty, and is that of its lease."""
     return b"{%b}" % group
 
 
 class PublishingOrder:
-    """The steps of this node's clients that publish, and wait for their exclusion."""
+    """The steps of this node's clients that publish, and wait for their mutex."""
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
         self._exclude = exclude
@@ -43,7 +43,7 @@ class PublishingOrder:
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
         """Calls `start`, now or later, when no other node's step on the group of the key can publish."""
-        name = exclusion_name(bucket.group_of(key))
+        name = mutex_name(bucket.group_of(key))
         place = bucket.number, name, level.code
         if place in self._waiting:
             self._waiting[place].append(start)

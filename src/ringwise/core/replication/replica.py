@@ -27,12 +27,12 @@ from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable,
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
 from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import MARK_ACTOR, is_linearizable, needs_conversion, refuses
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_ACTOR, is_linearizable, needs_conversion, refuses
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.errors import Failure, Overloaded
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.incoming import successor
 from ringwise.core.local.proposals import has_found
@@ -85,15 +85,15 @@ class Replica(NodeProtocol):
         shared: SharedState,
         catch_up: CatchUp,
         hints: Hints,
-        reservations: Reservations,
+        granter: Granter,
         eviction: Eviction,
     ) -> None:
         super().__init__(shared)
         self._eviction = eviction
         self._guarded = shared.guarded
         self._incoming = shared.incoming
-        self._reservations = reservations
-        self._reserved = reservations.names
+        self._granter = granter
+        self._leased = granter.names
         self._catch_up = catch_up
         self._hints = hints
         self._large = LargeWrites(shared)
@@ -138,13 +138,13 @@ class Replica(NodeProtocol):
         is_offer = UNKNOWN in chunk.bases
         if is_offer and any(map(is_linearizable, chunk.records)):
             self._shared.synced_log.note()
-        if self._reserved and type(message) is messages.Sets and link.peer not in self._topology.distant:
-            self._reservations.note_sets(row_keys, chunk.records)
+        if self._leased and type(message) is messages.Sets and link.peer not in self._topology.distant:
+            self._granter.note_sets(row_keys, chunk.records)
         is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(row_keys[0])
         if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
             others = self._incoming.store_successors(chunk, message.chunk)
             if not others:
-                reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+                reply = WriteReply(message.id, [], [], [], self._granter.term if self._leased else 0)
                 if self._pending_groups and type(message) is messages.Sets:
                     reply.pending.extend(self._pending_among(row_keys))
                 (self._replies_to(message) if type(message) in _OF_LINEARIZABLE else self.replies).append((link, reply))
@@ -172,7 +172,7 @@ class Replica(NodeProtocol):
 
     def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
-        reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+        reply = WriteReply(message.id, [], [], [], self._granter.term if self._leased else 0)
         if self._pending_groups and type(message) is messages.Sets:
             reply.pending.extend(self._pending_among(chunk.row_keys))
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
@@ -248,13 +248,13 @@ class Replica(NodeProtocol):
         elif (local := self._store.find(slot, row_key)) is None:
             again = partial(self._write_loaded, link, message, chunk, position)
             self._loader.load(slot, row_key, again, partial(self._refuse_write, link, message, position))
-        elif refuses(local, record) and not _is_stub_with_mark(record):
+        elif refuses(local, record) and not _is_stub_with_flag(record):
             reply.refused.append((position, self._refuse_ordinary(link, message, slot, row_key, local, record)))
         elif type(message) is messages.Sets and row_key in self._guarded:
             reply.refused.append((position, messages.LINEARIZABLE))
         elif patches.is_patch(record):
             is_written = self._write_patch(slot, row_key, local, record, position, reply)
-            if row_key in self._reservations.with_sets and local[:8] != chunk.bases[position][:8]:
+            if row_key in self._granter.with_sets and local[:8] != chunk.bases[position][:8]:
                 self._meet_set(link, chunk, position, local, reply if is_written else None)
             if is_written:
                 return True
@@ -285,24 +285,24 @@ class Replica(NodeProtocol):
             is_repair = not local and is_memory_row(row_key) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
                 self._merge(link, slot, row_key, local, record, position, reply)
-            if row_key in self._reservations.with_sets and type(message) is not messages.Sets:
+            if row_key in self._granter.with_sets and type(message) is not messages.Sets:
                 self._meet_set(link, chunk, position, local, reply)
             return True
         return False
 
     def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
-        """R11: a write comes to a key that got a plain SET while it was reserved. Without a reply, it is still to be merged."""
+        """R11: a write comes to a key that got a plain SET while it was leased. Without a reply, it is still to be merged."""
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
-        reservations = self._reservations
-        overlapping = reservations.overlapping_set(row_key)
+        granter = self._granter
+        overlapping = granter.overlapping_set(row_key)
         if reply is not None:
             if not versions.is_hidden(overlapping, self._store.find(slot, row_key) or b""):
                 return
             reply.hidden.append((position, overlapping))
-        is_update = chunk.bases[position] != UNKNOWN and reservations.has_held_since_set(link.peer, row_key)
+        is_update = chunk.bases[position] != UNKNOWN and granter.has_held_since_set(link.peer, row_key)
         if is_update and not versions.is_hidden(overlapping, before):
-            reservations.on_hidden_set(slot, row_key, overlapping, chunk.records[position])
+            granter.on_hidden_set(slot, row_key, overlapping, chunk.records[position])
 
     def _write_patch(
         self, slot: int, row_key: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
@@ -344,11 +344,11 @@ class Replica(NodeProtocol):
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
             # V10: it may have voted meanwhile, without this write.
-            if needs_conversion(self._store.find(slot, row_key) or b"") and not _is_stub_with_mark(stub):
+            if needs_conversion(self._store.find(slot, row_key) or b"") and not _is_stub_with_flag(stub):
                 reply.refused.append((position, messages.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
-                if row_key in self._reservations.with_sets:
+                if row_key in self._granter.with_sets:
                     self._meet_set(link, chunk, position, local, reply)
             else:
                 reply.refused.append((position, messages.LACKING))
@@ -408,12 +408,12 @@ class Replica(NodeProtocol):
         state = self._incoming.store(slot, row_key, local, record, merge)
         if state != record and (stamp := versions.shadowing_stamp(state, record)):
             reply.higher.append((position, stamp))
-            holder = self._reservations.holder_of(row_key)
+            leaseholder = self._granter.leaseholder_of(row_key)
             is_replaced = versions.is_replaced(record, state)
             is_replaced = is_replaced or has_found(self._shared.proposals, row_key, record, stamp)
-            if holder or is_replaced:
+            if leaseholder or is_replaced:
                 reply.contested.append(position)
-                reply.holders.append(b"" if is_replaced else holder)
+                reply.leaseholders.append(b"" if is_replaced else leaseholder)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, row_key)
         elif len(state) > BACKLOG_BYTES_MAX and deltas.is_delta(state) and self._topology.stores(self._peers.me, slot):
@@ -636,8 +636,8 @@ def _difference(record: bytes, digest: bytes) -> bytes | None:
     return difference and encoded(difference)
 
 
-def _is_stub_with_mark(record: bytes) -> bool:
-    return collection_sync.is_stub(record) and MARK_ACTOR in collection_sync.progress_of(record).vector
+def _is_stub_with_flag(record: bytes) -> bool:
+    return collection_sync.is_stub(record) and LINEARIZABLE_ACTOR in collection_sync.progress_of(record).vector
 
 
 def _is_sifted(local: bytes, record: bytes) -> bool:

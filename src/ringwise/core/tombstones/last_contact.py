@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
-from ringwise.core.data.merging.linearizable import MARK_ACTOR
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_ACTOR
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
@@ -91,7 +91,7 @@ class Outage:
         return stamp > self._stamp and run in self._first_actors
 
     def hides_key(self, dead: DeadState) -> bool:
-        actors = {actor for actor, _ in (*dead.state.vector, *dead.state.cloud)} - {MARK_ACTOR}
+        actors = {actor for actor, _ in (*dead.state.vector, *dead.state.cloud)} - {LINEARIZABLE_ACTOR}
         return all(
             self.hides(each[_RUN], dead.first_stamp) and each >= self._first_actors[each[_RUN]] for each in actors
         )

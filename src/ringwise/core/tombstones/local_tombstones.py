@@ -3,7 +3,7 @@
     CheckTombstones ─▶ is each record absent here, or the same as the asker's and dead by this node's clock?
                         └─▶ all of these records are on the disk ─▶ CheckReply
     Quiesce ─▶ the clock advances past the asker's ─▶ all that was under way has ended (quiescence.py)
-                        └─▶ all members have stored a later mark of this node (T9) ─▶ QuiesceReply
+                        └─▶ all members have stored a later disk mark of this node (T9) ─▶ QuiesceReply
     DropTombstones ─▶ each record that is still the same is dropped ─▶ DropReply. Frames from before are refused from now on.
 
 Nothing of this has to survive a restart. An old frame can only come on a connection from before, and a restart ends all
@@ -30,15 +30,15 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import ONLY_LINEARIZABLE_FLAG, is_linearizable, needs_conversion
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
+from ringwise.core.peers.disk_marks import DiskMarks
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.marks import Marks
 from ringwise.core.peers.messages import (
     DIGEST_BYTES,
     CheckReply,
@@ -86,10 +86,10 @@ class LocalTombstones(NodeProtocol):
     """Looks up and drops the dead records of this node, for itself and for others."""
 
     def __init__(
-        self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys, marks: Marks
+        self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys, disk_marks: DiskMarks
     ) -> None:
         super().__init__(shared)
-        self._marks = marks
+        self._disk_marks = disk_marks
         self._linearizable = linearizable
         self._barrier = barrier
         self.expired = 0  # records that were dropped here, of slots whose first owner this node is
@@ -314,12 +314,12 @@ class LocalTombstones(NodeProtocol):
                 except PageUnreadable:
                     continue  # as if this node had missed the drop
             elif record[:DIGEST_BYTES] == digest:
-                if record == ONLY_MARK or not is_linearizable(record):
+                if record == ONLY_LINEARIZABLE_FLAG or not is_linearizable(record):
                     self._dots.retire(record)
                     gone.append((slot, row_key, record))
                 elif not needs_conversion(record):  # V10: its tombstone could replace a SET that others have taken
                     self._dots.retire(record)
-                    self._journal.store(slot, row_key, digest, ONLY_MARK)
+                    self._journal.store(slot, row_key, digest, ONLY_LINEARIZABLE_FLAG)
                 elif (left := conversion.without_dead_state(record, stamp)) is not None:
                     self._dots.retire(record)
                     self._journal.store(slot, row_key, digest, left)
@@ -392,12 +392,12 @@ class LocalTombstones(NodeProtocol):
 
     def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
         """Calls `then` when this node is quiescent, and every member would refuse a copy of its disk from before that (T9)."""
-        self._barrier.ask(partial(self._marks.publish, then, asker), asker)
+        self._barrier.ask(partial(self._disk_marks.publish, then, asker), asker)
 
     @property
     def publish_ms(self) -> float:
-        """Returns how long the marks may hold up the answer of a member that is quiescent."""
-        return self._marks.publish_ms
+        """Returns how long the disk marks may hold up the answer of a member that is quiescent."""
+        return self._disk_marks.publish_ms
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
         """All owners have these records or none, and all members are quiescent."""

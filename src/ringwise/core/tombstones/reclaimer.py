@@ -28,7 +28,7 @@ from ringwise.core.data.collections.collection_sync import is_stub, progress_of
 from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import lifetime
-from ringwise.core.data.merging.linearizable import MARK_DOT, needs_conversion
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_DOT, needs_conversion
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.fibers import wait
@@ -278,7 +278,7 @@ class Reclaimer(NodeProtocol):
         if (store.find(slot, row_key) or b"")[CHECKSUM] != each.digest:
             return None
         self.reclaimed_bytes += each.size
-        if MARK_DOT in each.dead.state.vector:
+        if LINEARIZABLE_DOT in each.dead.state.vector:
             wait(lambda then: self._linearizable.settle(row_key, Then(then, lambda _failure: then())))
             return None
         self._journal.store(slot, row_key, each.digest, remainder := each.dead.remainder(self._dots))

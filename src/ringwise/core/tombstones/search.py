@@ -1,6 +1,6 @@
 """Finds the dead records for the next round of the collector (V8), page by page.
 
-Every owner goes through its index of deaths (S9), because it may be the first owner later. It reads a dead record once, when
+Every owner goes through its expiry index (S9), because it may be the first owner later. It reads a dead record once, when
 that is due (storage/summaries/remains.py). So the work follows the dead keys, and not the living ones.
 
 A record that is found and not collected is due again later. So the search may forget its finds at any time.

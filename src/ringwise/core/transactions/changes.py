@@ -1,4 +1,4 @@
-"""The changes of a part (R17): first as the intents of their groups, and after the commit as ordinary records."""
+"""The changes of a participant (R17): first as the intents of their groups, and after the commit as ordinary records."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import WHOLE_OR_NOT, Cause, OverLimit, UnknownOutcome
 from ringwise.core.fibers import Future
 from ringwise.core.local.shared_state import SharedState
+from ringwise.core.operations.linearizable_flag import mark
 from ringwise.core.operations.long_change import too_much
-from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import BulkGroup
 from ringwise.core.slices import paced, paced_if_many
@@ -72,28 +72,30 @@ class UsedSet:
         self._with_expired: set[bytes] = set()  # These are row keys.
 
     def gather(self, intent_row: Row, keeps_changes: bool) -> None:
-        """A key that has expired needs a ballot even if it was only read, since a late holder may have extended it."""
+        """A key that has expired needs a ballot even if it was only read, since a late leaseholder may have extended it."""
         # hot path
         copies = self._copies
         bucket = self._copies.bucket
         groups = dict[bytes, Group]()
-        for key, draft in paced(copies.drafts.items(), KEYS_AT_ONCE):
+        for key, working_copy in paced(copies.working_copies.items(), KEYS_AT_ONCE):
             slot, row_key, record = copies.rows[key]
             if (group := groups.get(name := bucket.group_of(key))) is None:
-                reserved = row_key if name == key else bucket.row_key(name)
-                group = groups[name] = Group(BulkGroup(reserved, slot, [], [], None), [])
+                group_key = row_key if name == key else bucket.row_key(name)
+                group = groups[name] = Group(BulkGroup(group_key, slot, [], [], None), [])
             group.sent.row_keys.append(row_key)
             group.sent.checksums.append(record[CHECKSUM])
             if record and self._has_expired(record):
                 self._with_expired.add(row_key)
                 self.to_lock[name] = group
-            if draft.marks and draft.whole() is not record:
-                mark(draft)
-            after = draft.whole() if draft.evicted_stamp is None else self._keys.with_tombstone(draft)
+            if working_copy.makes_linearizable and working_copy.whole() is not record:
+                mark(working_copy)
+            after = (
+                working_copy.whole() if working_copy.evicted_stamp is None else self._keys.with_tombstone(working_copy)
+            )
             if after is not record and keeps_changes:
                 row = sent_row(slot, row_key, record, after)
                 group.changes.append(
-                    Change(self._writer, slot, row_key, bucket, self._level, record, after, draft.stamp, row)
+                    Change(self._writer, slot, row_key, bucket, self._level, record, after, working_copy.stamp, row)
                 )
                 self.to_lock[name] = group
         for name, group in paced_if_many(groups.items()):

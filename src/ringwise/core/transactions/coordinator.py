@@ -1,13 +1,13 @@
 """The coordinator of a transaction across groups (R17) is the node of its client. server/execute/across.py runs the commands.
 
-    run ─▶ prepare: the parts lock what was written, and then check what was read ─▶ the decision ─▶ the parts are stored
+    run ─▶ prepare: the participants lock what was written, and then check what was read ─▶ the decision ─▶ they store changes
 
-Each phase is one order to each holder (part.py). A large copy is placed before the decision, which then follows from that
-(core/consensus/intents.py).
+Each phase is one order to each leaseholder (participant.py). A large copy is placed before the decision, which then follows
+from that (core/consensus/intents.py).
 
 Invariants
-* It proposes a commit only when each part has its intents, and has checked its other groups after all of these stood.
-* It tells a part to abort only if it will never propose a commit, or the decision is an abort.
+* It proposes a commit only when each participant has its intents, and has checked its other groups after all of these stood.
+* It tells a participant to abort only if it will never propose a commit, or the decision is an abort.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from ringwise.core.errors import (
 from ringwise.core.fibers import Future, Work, wait
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import decision_key
-from ringwise.core.peers.messages import ABORT, ORDER, RELEASE, NodeId, PartReply, PartRequest
+from ringwise.core.peers.messages import ABORT, ORDER, RELEASE, NodeId, ParticipantReply, ParticipantRequest
 from ringwise.core.replication.forwarding import OWNER_TROUBLE
 from ringwise.core.replication.routes import Routes
 from ringwise.core.sink import Then
 from ringwise.core.transactions.batches import StepBatches
 from ringwise.core.transactions.contended import ContendedGroups
 from ringwise.core.transactions.copies import FetchedCopies
-from ringwise.core.transactions.holders import Holders
+from ringwise.core.transactions.leaseholders import Leaseholders
 from ringwise.core.transactions.listings import Listing
 from ringwise.core.transactions.locking import Locking, LockSet
 from ringwise.core.transactions.orders import (
@@ -67,10 +67,10 @@ from ringwise.core.transactions.orders import (
     decode_refusal,
     decode_report,
 )
-from ringwise.core.transactions.part import Part
 from ringwise.core.transactions.participant import Participant
+from ringwise.core.transactions.participants import Participants
 from ringwise.core.transactions.recovery import decide, find_out, finish
-from ringwise.core.transactions.requests import Contacts, PartRequests
+from ringwise.core.transactions.requests import Contacts, ParticipantRequests
 
 SLOT_TRIES = 1_000
 _REBUILT = {each.__name__: each for each in (Conflict, Expired, OverLimit)}
@@ -85,8 +85,8 @@ class Lessons:
 
     locks: LockSet
     keys: dict[bytes, None] = field(default_factory=dict)  # The run is likely to use these.
-    marks: set[bytes] = field(default_factory=set)  # These are `Terms.marks`.
-    holders: dict[NodeId, int] = field(default_factory=dict)  # So many times each has failed, as have the next.
+    keys_to_flag: set[bytes] = field(default_factory=set)  # These are `Terms.keys_to_flag`.
+    leaseholders: dict[NodeId, int] = field(default_factory=dict)  # So many times each has failed, as have the next.
     voters: dict[NodeId, int] = field(default_factory=dict)
     lead_ms: int = 0
     needs_checksums: bool = False
@@ -100,14 +100,14 @@ class Transactions(NodeProtocol):
         shared: SharedState,
         forming: Forming,
         routes: Routes,
-        participant: Participant,
-        requests: PartRequests,
+        participants: Participants,
+        requests: ParticipantRequests,
         locking: Locking,
         after_turn: Callable[[Work], None],
     ) -> None:
         super().__init__(shared)
         self.routes = routes
-        self.participant = participant
+        self.participants = participants
         self.requests = requests
         self.locking = locking
         self._forming = forming
@@ -135,10 +135,10 @@ class Transactions(NodeProtocol):
 class Attempt:
     """One try, on a fiber. A failure is raised, and only `commit` can have an effect. The caller has to `end` it."""
 
-    own: Part | None = None
+    own: Participant | None = None
     has_lock = False
     _placement: Placement | None = None
-    _last_word: int | None = ABORT  # This is for the parts that are left at its end. Without one, they ask.
+    _last_word: int | None = ABORT  # This is for the participants that are left at its end. Without one, they ask.
 
     def __init__(
         self, shared: SharedState, transactions: Transactions, bucket: Bucket, level: Level, lessons: Lessons
@@ -167,58 +167,60 @@ class Attempt:
         repairs = lessons.locks.is_strict
         self.terms = Terms(bucket.prefix, self.level.name.encode(), lessons.voters, repairs, lessons.lead_ms, wall_ms)
         self.terms.tells_checksums = lessons.needs_checksums
-        self.terms.marks = sorted(lessons.marks)
-        self._holders = Holders(self._shared, bucket, self.level, lessons.holders, lessons.keys)
-        self.holder_of = self._holders.of
+        self.terms.keys_to_flag = sorted(lessons.keys_to_flag)
+        self._leaseholders = Leaseholders(self._shared, bucket, self.level, lessons.leaseholders, lessons.keys)
+        self.leaseholder_of = self._leaseholders.of
         return FetchedCopies(self._shared, bucket, wall_ms)
 
-    def part_at(self, holder: NodeId) -> Part | None:
-        """Returns this node's own part, if it is that holder."""
+    def participant_at(self, leaseholder: NodeId) -> Participant | None:
+        """Returns this node's own participant, if it is that leaseholder."""
         # hot path
-        if holder != self._me:
+        if leaseholder != self._me:
             return None
         if self.own is None:
-            self.own = self._transactions.participant.begin(self.name, self._bucket, self.terms)
+            self.own = self._transactions.participants.begin(self.name, self._bucket, self.terms)
         return self.own
 
     def ask(self, orders: Orders) -> Reports:
         reports = {}
-        for holder, outcome in self._ask_all(orders).items():
+        for leaseholder, outcome in self._ask_all(orders).items():
             if isinstance(outcome, Failure):
-                raise self._blame(holder, outcome)
-            reports[holder] = outcome
+                raise self._blame(leaseholder, outcome)
+            reports[leaseholder] = outcome
         return reports
 
-    def _blame(self, holder: NodeId, failure: Failure) -> Failure:
-        """Returns what becomes of a holder's failure. Another owner may not have its trouble, so each is tried once."""
+    def _blame(self, leaseholder: NodeId, failure: Failure) -> Failure:
+        """Returns what becomes of a leaseholder's failure. Another owner may not have its trouble, so each is tried once."""
         is_own_trouble = failure.code in OWNER_TROUBLE or failure.code == QuorumNotReached.code
-        is_first = holder != self._me and holder not in self._lessons.holders
+        is_first = leaseholder != self._me and leaseholder not in self._lessons.leaseholders
         if failure.code == TooLate.code or (is_own_trouble and is_first):
-            return self.avoid(holder)
+            return self.avoid(leaseholder)
         return failure
 
-    def avoid(self, holder: NodeId) -> Failure:
-        self._lessons.holders[holder] = self._lessons.holders.get(holder, 0) + 1
+    def avoid(self, leaseholder: NodeId) -> Failure:
+        self._lessons.leaseholders[leaseholder] = self._lessons.leaseholders.get(leaseholder, 0) + 1
         return Busy(LOST)
 
     # -- the commit
 
     def prepare(self, orders: Orders, written: dict[NodeId, bytes] | None, placement: Placement | None) -> Reports:
-        """Sends the last items, and returns their replies. `written` has a key for each holder with changes. Without it,
+        """Sends the last items, and returns their replies. `written` has a key for each leaseholder with changes. Without it,
         the run is only checked."""
         # hot path
-        first = {holder: order for holder, order in orders.items() if order.items or holder in (written or ())}
+        first = {
+            leaseholder: order for leaseholder, order in orders.items() if order.items or leaseholder in (written or ())
+        }
         if written:
             has_choice = self.has_lock and len(written) > 1
-            awaited = [*filter(written.__contains__, self._awaited_holders() if has_choice else ())] or written
+            awaited = [*filter(written.__contains__, self._awaited_leaseholders() if has_choice else ())] or written
             decider = self._me if self._me in awaited else next(iter(awaited))
             self._decision = self._decision_beside(written[decider])
             orders[decider].decides = placement is None
-        for holder, order in orders.items():
+        for leaseholder, order in orders.items():
             order.decision = b"" if written is None else self._decision
             order.placement = placement
-            is_last = holder not in first or (len(first) == 1 and not self.terms.lead_ms)
-            order.kind = CHECK if is_last else LOCK if holder in (written or ()) else RUN
+            is_last = leaseholder not in first or (len(first) == 1 and not self.terms.lead_ms)
+            order.kind = CHECK if is_last else LOCK if leaseholder in (written or ()) else RUN
         reports = self.ask(first) if placement is None else self._ask_after_promise(first, placement)
         locked_ms = self._shared.now.wall_ms
         if locked_ms < self.terms.wall_ms and self.terms.lead_ms:
@@ -228,7 +230,9 @@ class Attempt:
             order.keys = []
             order.items = []
         unchecked = {
-            holder: order for holder, order in orders.items() if not (holder in first and reports[holder].is_checked)
+            leaseholder: order
+            for leaseholder, order in orders.items()
+            if not (leaseholder in first and reports[leaseholder].is_checked)
         }
         self._prepared = reports | self.ask(unchecked) if unchecked else reports
         for report in self._prepared.values():
@@ -236,20 +240,20 @@ class Attempt:
                 raise Expired
         return reports
 
-    def _awaited_holders(self) -> list[NodeId]:
-        """Returns the holders of the groups for whose lock others may wait (R20). The one that decides stores first."""
+    def _awaited_leaseholders(self) -> list[NodeId]:
+        """Returns the leaseholders of the groups for whose lock others may wait (R20). The one that decides stores first."""
         locks = self._lessons.locks
         if locks.conflicts:
-            return [*self._holders.by_slot.values()]
+            return [*self._leaseholders.by_slot.values()]
         slots = map(self._bucket.slot_of, filter(locks.groups.get, locks.groups))
-        return [*filter(None, map(self._holders.by_slot.get, slots))]
+        return [*filter(None, map(self._leaseholders.by_slot.get, slots))]
 
     def _ask_after_promise(self, orders: Orders, placement: Placement) -> Reports:
-        holder = self.holder_of(placement.key)
+        leaseholder = self.leaseholder_of(placement.key)
         self._placement = placement
-        promised = self.ask({holder: structs.replace(orders[holder], kind=PROMISE)})[holder]
-        reports = self.ask(orders | {holder: structs.replace(orders[holder], keys=[], items=[])})
-        reports[holder].replies = promised.replies
+        promised = self.ask({leaseholder: structs.replace(orders[leaseholder], kind=PROMISE)})[leaseholder]
+        reports = self.ask(orders | {leaseholder: structs.replace(orders[leaseholder], keys=[], items=[])})
+        reports[leaseholder].replies = promised.replies
         return reports
 
     def _decision_beside(self, key: bytes) -> bytes:
@@ -265,26 +269,28 @@ class Attempt:
     def commit(self, written: Collection[bytes]) -> None:
         """The failure is UnknownOutcome, or else nothing was done."""
         # hot path
-        changed = {holder: report for holder, report in self._prepared.items() if report.has_changes}
+        changed = {leaseholder: report for leaseholder, report in self._prepared.items() if report.has_changes}
         if self.terms.prefix not in self._shared.buckets.live:
             raise Flushed
         is_whole = self._reach_decision(changed) if changed or self._placement else True
         self._last_word = RELEASE
-        if changed and self.has_lock and changed.keys().isdisjoint(self._awaited_holders()):
+        if changed and self.has_lock and changed.keys().isdisjoint(self._awaited_leaseholders()):
             self._transactions.locking.unlock(self.name)
-        outcomes = self._ask_all({holder: Order([], [], COMMIT) for holder in changed}) if changed else {}
+        outcomes = self._ask_all({leaseholder: Order([], [], COMMIT) for leaseholder in changed}) if changed else {}
         self.end()
-        if (failed := {holder for holder, each in outcomes.items() if isinstance(each, Failure)}) or not is_whole:
-            self._finish(key for key in written if self.holder_of(key) in failed)
+        if (
+            failed := {leaseholder for leaseholder, each in outcomes.items() if isinstance(each, Failure)}
+        ) or not is_whole:
+            self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:
-        """Takes a part that it has stored out of `changed`. Returns False if a placement may be on too few owners."""
+        """Takes a participant that it has stored out of `changed`. Returns False if a placement may be on too few owners."""
         is_synced = any(each.is_synced for each in changed.values())
-        decider = next((holder for holder, each in changed.items() if each.can_decide), None)
+        decider = next((leaseholder for leaseholder, each in changed.items() if each.can_decide), None)
         self._last_word = None
         is_unknown = False
         if self._placement is not None:
-            is_unknown = not self._succeeds(self.holder_of(self._placement.key), PLACE)
+            is_unknown = not self._succeeds(self.leaseholder_of(self._placement.key), PLACE)
         elif decider is not None and changed[decider].is_synced == is_synced:
             if self._succeeds(decider, DECIDE):
                 del changed[decider]
@@ -295,8 +301,8 @@ class Attempt:
         self._decide(is_synced, is_unknown)
         return not (is_unknown and self._placement)
 
-    def _succeeds(self, holder: NodeId, kind: int) -> bool:
-        return not isinstance(self._ask_all({holder: Order([], [], kind)})[holder], Failure)
+    def _succeeds(self, leaseholder: NodeId, kind: int) -> bool:
+        return not isinstance(self._ask_all({leaseholder: Order([], [], kind)})[leaseholder], Failure)
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
         """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
@@ -322,22 +328,22 @@ class Attempt:
             raise Busy(ABORTED)
 
     def _finish(self, keys: Iterable[bytes]) -> None:
-        """Any other step on a group finishes the intent that its holder has not stored, but only on a majority."""
+        """Any other step on a group finishes the intent that its leaseholder has not stored, but only on a majority."""
         if self.level.w != MAJORITY or self.level.write_scope == EACH:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         one_of_each = {self._bucket.group_of(key): key for key in keys}
         finish(self._shared, self._transactions.routes.run, self._bucket, [*one_of_each.values()])
 
     def checksum_of(self, key: bytes) -> bytes:
-        """Returns that of the record which the commit has written, if its holder was asked for it. Otherwise it is empty."""
+        """Returns that of the record which the commit has written, if its leaseholder was asked for it. Otherwise it is empty."""
         row_key = self._bucket.row_key(key)
         return next((each.checksums[row_key] for each in self._prepared.values() if row_key in each.checksums), b"")
 
     def end(self) -> None:
-        """Its parts let go. After a commit, these are the ones without changes."""
+        """Its participants let go. After a commit, these are the ones without changes."""
         if self.own is not None:
             self.own.end(self._last_word is not None or not self.own.has_changes, self._last_word == RELEASE)
-            self._transactions.participant.forget(self.name)
+            self._transactions.participants.forget(self.name)
         self._contacts.end(self._last_word)
         if self.has_lock:
             self._transactions.locking.unlock(self.name)
@@ -345,36 +351,40 @@ class Attempt:
     # -- requests
 
     def _ask_all(self, orders: Orders) -> dict[NodeId, Report | Failure]:
-        """This node's own part works while the other orders are under way."""
+        """This node's own participant works while the other orders are under way."""
         # hot path
-        replies = {holder: self._send(holder, order) for holder, order in orders.items() if holder != self._me}
+        replies = {
+            leaseholder: self._send(leaseholder, order)
+            for leaseholder, order in orders.items()
+            if leaseholder != self._me
+        }
         outcomes: dict[NodeId, Report | Failure] = {}
-        if self._me in orders and (own := self.part_at(self._me)) is not None:
+        if self._me in orders and (own := self.participant_at(self._me)) is not None:
             try:
                 outcomes[self._me] = Busy(ABORTED) if own.has_ended else own.serve(orders[self._me])
             except Failure as failure:
                 outcomes[self._me] = failure.with_traceback(None)
-        for holder, reply in replies.items():
-            outcomes[holder] = self._outcome_of(holder, reply.get())
+        for leaseholder, reply in replies.items():
+            outcomes[leaseholder] = self._outcome_of(leaseholder, reply.get())
         return outcomes
 
-    def _send(self, holder: NodeId, order: Order) -> Future:
+    def _send(self, leaseholder: NodeId, order: Order) -> Future:
         reply = Future()
-        is_first = holder not in self._contacts.nodes and holder not in self._prepared
+        is_first = leaseholder not in self._contacts.nodes and leaseholder not in self._prepared
         order.terms = self.terms if is_first else None
-        if self._shared.peers.is_up(holder):
-            request = PartRequest(0, 0, ORDER, b"", bucket=self._bucket.number, commands=msgpack.encode(order))
-            self._contacts.ask(holder, request, reply.set)
+        if self._shared.peers.is_up(leaseholder):
+            request = ParticipantRequest(0, 0, ORDER, b"", bucket=self._bucket.number, commands=msgpack.encode(order))
+            self._contacts.ask(leaseholder, request, reply.set)
         else:
             reply.set()
         return reply
 
-    def _outcome_of(self, holder: NodeId, reply: PartReply | None) -> Report | Failure:
+    def _outcome_of(self, leaseholder: NodeId, reply: ParticipantReply | None) -> Report | Failure:
         if reply is None:
-            return self.avoid(holder)
+            return self.avoid(leaseholder)
         if not reply.code:
             if (report := decode_report(reply.data)).has_ended:
-                self._contacts.nodes.discard(holder)
+                self._contacts.nodes.discard(leaseholder)
             return report
         refusal = decode_refusal(reply.data)
         voters = self._lessons.voters

@@ -1,4 +1,4 @@
-"""The records on which a transaction runs, and its drafts of them (R17).
+"""The records on which a transaction runs, and its working copies of them (R17).
 
 Invariant: a run sees one record of each key, the one that it has found first. The commit compares just that one.
 """
@@ -16,16 +16,16 @@ from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Aborted, Drafts
+from ringwise.core.operations.group import Aborted, WorkingCopies
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.transactions.orders import Conflict, Terms
 
 KEYS_AT_ONCE = 250  # So many are loaded together.
 FIRST_AT_ONCE = 8  # So many are, before anything is known of their sizes.
 
 
-class OwnCopies(Drafts):
-    """These are the holder's records. `repair` makes those of some keys equal at a majority, and waits for that."""
+class OwnCopies(WorkingCopies):
+    """These are the leaseholder's records. `repair` makes those of some keys equal at a majority, and waits for that."""
 
     def __init__(
         self,
@@ -41,10 +41,10 @@ class OwnCopies(Drafts):
         self._repair = repair
         self._repairs_all = terms.repairs
         self.rows: dict[bytes, tuple[int, bytes, bytes]] = {}  # Each key has its slot, its row key and its record.
-        self.drafts: dict[bytes, Draft] = {}
-        self.marks_all = level_named(terms.level).linearizable  # The changed keys become linearizable.
-        self.marks_some = False
-        self._to_mark = {*terms.marks}
+        self.working_copies: dict[bytes, WorkingCopy] = {}
+        self.flags_all = level_named(terms.level).linearizable  # The changed keys become linearizable.
+        self.flags_some = False
+        self._to_flag = {*terms.keys_to_flag}
         self.inquiries = keys.inquiries
         self._lag = stamp_at(shared.config.update_lag_ms)
 
@@ -87,21 +87,21 @@ class OwnCopies(Drafts):
             self.rows.setdefault(key, (*row, record))
         return sum(map(memory_size_of, records))
 
-    def open(self, key: bytes, changes: bool) -> Draft:
+    def open(self, key: bytes, changes: bool) -> WorkingCopy:
         # hot path
-        if (draft := self.drafts.get(key)) is None:
-            draft = self.drafts[key] = self._new_draft(key)
-        if changes and self.bucket.evicts and not self.rows[key][2] and draft.evicted_stamp is None:
-            self._keys.hide_evicted(draft, self.rows[key][0])
-        return draft
+        if (working_copy := self.working_copies.get(key)) is None:
+            working_copy = self.working_copies[key] = self._new_working_copy(key)
+        if changes and self.bucket.evicts and not self.rows[key][2] and working_copy.evicted_stamp is None:
+            self._keys.hide_evicted(working_copy, self.rows[key][0])
+        return working_copy
 
-    def draft(self, key: bytes, changes: bool = False) -> Draft:
-        """A run is never undone in part, so only a pending sum needs a look."""
+    def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
+        """A run is never undone in part, so only a pending sum needs a check."""
         # hot path
-        draft = self.open(key, changes)
-        return draft if draft.sum is None else super().draft(key, changes)
+        working_copy = self.open(key, changes)
+        return working_copy if working_copy.sum is None else super().working_copy(key, changes)
 
-    def _new_draft(self, key: bytes) -> Draft:
+    def _new_working_copy(self, key: bytes) -> WorkingCopy:
         """R11: a plain SET that is under way counts as later, so the stamp lags behind the clock."""
         # hot path
         if key not in self.rows:
@@ -111,32 +111,34 @@ class OwnCopies(Drafts):
                 raise Aborted(failure) from None
         shared = self._shared
         (_, row_key, record) = self.rows[key]
-        draft = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
-        draft.is_unbounded = True
-        has_mark = record and is_linearizable(record)
-        if self.marks_all or (key in self._to_mark and not has_mark):
-            self.marks_some = draft.marks = True
-        if has_mark or draft.marks:
+        working_copy = WorkingCopy(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
+        working_copy.is_unbounded = True
+        has_linearizable_flag = record and is_linearizable(record)
+        if self.flags_all or (key in self._to_flag and not has_linearizable_flag):
+            self.flags_some = working_copy.makes_linearizable = True
+        if has_linearizable_flag or working_copy.makes_linearizable:
             self.is_linearizable = True
-            self._keys.make_linearizable(draft, row_key)
+            self._keys.make_linearizable(working_copy, row_key)
         else:
-            draft.stamp = shared.clock.issue() - self._lag
-        return draft
+            working_copy.stamp = shared.clock.issue() - self._lag
+        return working_copy
 
 
-class FetchedCopies(Drafts):
+class FetchedCopies(WorkingCopies):
     """These spare the coordinator a round trip for each command. Their changes only give replies, and are never stored."""
 
     def __init__(self, shared: SharedState, bucket: Bucket, wall_ms: int) -> None:
         super().__init__(bucket, wall_ms, wall_ms)
         self._shared = shared
-        self.records: dict[bytes, bytes | None] = {}  # None says that only its holder can use the key.
-        self._drafts: dict[bytes, Draft] = {}
+        self.records: dict[bytes, bytes | None] = {}  # None says that only its leaseholder can use the key.
+        self._working_copies: dict[bytes, WorkingCopy] = {}
 
-    def open(self, key: bytes, changes: bool) -> Draft:
-        if (draft := self._drafts.get(key)) is None:
+    def open(self, key: bytes, changes: bool) -> WorkingCopy:
+        if (working_copy := self._working_copies.get(key)) is None:
             record = self.records[key]
             shared = self._shared
             assert record is not None, "only its holder can use the key"
-            draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
-        return draft
+            working_copy = self._working_copies[key] = WorkingCopy(
+                record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket
+            )
+        return working_copy

@@ -1,4 +1,4 @@
-"""A part writes the decision of its transaction in one round trip (R17), as a step on one key does (R12).
+"""A participant writes the decision of its transaction in one round trip (R17), as a step on one key does (R12).
 
 The key of the decision gets its promise with the intents. With three owners, the voter then knows that the commit is chosen.
 So it stores the changes that come with it at once.
@@ -13,15 +13,15 @@ from ringwise.core.consistency import EVERYWHERE
 from ringwise.core.errors import WHOLE_OR_NOT, UnknownOutcome
 from ringwise.core.fibers import Future
 from ringwise.core.operations.decision import decide
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.marking import mark
+from ringwise.core.operations.linearizable_flag import mark
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.chunks import OFFERED, encode_chunk
 from ringwise.core.peers.messages import AcceptSteps, BulkGroup, NodeId, SettledStep
 from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
-from ringwise.core.transactions.voting import MS_A_KEY, Frame, PartVoting, Tools
+from ringwise.core.transactions.voting import MS_A_KEY, Frame, ParticipantVoting, Tools
 
 
-def can_decide(tools: Tools, voting: PartVoting, slot: int) -> bool:
+def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
     """Returns whether this node is a majority with any other owner of the slot."""
     topology = tools.shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], voting.level.read_scope)
@@ -30,19 +30,22 @@ def can_decide(tools: Tools, voting: PartVoting, slot: int) -> bool:
 
 
 class Decision:
-    """Its `group` has to be the first one of the part."""
+    """Its `group` has to be the first one of the participant."""
 
-    def __init__(self, tools: Tools, voting: PartVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:
+    def __init__(self, tools: Tools, voting: ParticipantVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:
         shared = tools.shared
         slot = bucket.slot_of(key)
         row_key = bucket.row_key(key)
         self._tools = tools
         self._voting = voting
-        decide(draft := Draft(b"", shared.now.wall_ms, shared.now.wall_ms, shared.dots, shared.clock, bucket), True)
+        decide(
+            working_copy := WorkingCopy(b"", shared.now.wall_ms, shared.now.wall_ms, shared.dots, shared.clock, bucket),
+            True,
+        )
         if bucket.rules.evicts:  # S7: a linearizable key is never evicted.
-            mark(draft)
-        row = slot, row_key, b"", draft.record
-        self._change = Change(writer, slot, row_key, bucket, voting.level, b"", draft.record, 0, row)
+            mark(working_copy)
+        row = slot, row_key, b"", working_copy.record
+        self._change = Change(writer, slot, row_key, bucket, voting.level, b"", working_copy.record, 0, row)
         self.group = Group(BulkGroup(row_key, slot, [row_key], [b""], b""), [])
         self._others: list[NodeId] = []  # These owners were asked beside the voter.
 
@@ -52,9 +55,9 @@ class Decision:
         change = self._change
         frame = self._voting.frames[0]
         self._voting.check_topology()
-        if not acceptor.has_promised(change.row_key, frame.grip.ballot):
+        if not acceptor.has_promised(change.row_key, frame.lease.ballot):
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
-        acceptor.accept_row(change.row_key, frame.grip.ballot, frame.grip.epoch, change.row)
+        acceptor.accept_row(change.row_key, frame.lease.ballot, frame.lease.epoch, change.row)
         self.group.changes.append(change)
         self._voting.wait_for_log(only_reads=False)
         self._voting.check_topology()
@@ -78,14 +81,14 @@ class Decision:
         decision = self._change
         epoch = shared.topology.epoch
         columns = [*zip(*[each.row for each in along], strict=True)]
-        patience_ms = min(MS_A_KEY * len(keys.reservations.names), shared.config.request_timeout_ms / 4)
+        patience_ms = min(MS_A_KEY * len(keys.granter.names), shared.config.request_timeout_ms / 4)
         ended = Future()
         round_ = Round(
             keys.rounds, decision.row_key, columns[0], epoch, decision.level, ended.set, False, lambda: patience_ms
         )
         head = round_.id, epoch, shared.clock.last
         question = AcceptSteps(
-            *head, [decision.row_key], [frame.grip.ballot], encode_chunk(*columns), frame.grip.is_synced
+            *head, [decision.row_key], [frame.lease.ballot], encode_chunk(*columns), frame.lease.is_synced
         )
         round_.send(question, frame.voters, rows_for_others=[decision.row])
         round_.note(shared.peers.me, True)
@@ -101,7 +104,7 @@ class Decision:
     def tell_others(self) -> None:
         """The decision is stored."""
         if self._others:
-            step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].grip.ballot)
+            step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].lease.ballot)
             self._tools.keys.leases.tell_settled(step, self._others)
 
     def hand_over(self) -> None:

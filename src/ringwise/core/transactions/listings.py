@@ -1,4 +1,4 @@
-"""Makes KEYS and SCAN part of a step across groups (R17). The owners' part is in core/consensus/phantoms.py.
+"""Makes KEYS and SCAN part of a step across groups (R17). The owners' side is in core/consensus/phantoms.py.
 
     all members watch the pattern ─▶ a scan ─▶ the step runs ─▶ they report the keys that agreed steps have used meanwhile
                                                     ▲                │ none is new: it commits
@@ -21,8 +21,8 @@ from ringwise.core.consensus.phantoms import NOTED_MAX
 from ringwise.core.errors import Busy, Flushed, QuorumNotReached
 from ringwise.core.fibers import wait_for_each
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.peers.messages import ABORT, ALIVE, WATCH, PartRequest
-from ringwise.core.transactions.requests import Contacts, PartRequests, Reply
+from ringwise.core.peers.messages import ABORT, ALIVE, WATCH, ParticipantRequest
+from ringwise.core.transactions.requests import Contacts, ParticipantRequests, Reply
 
 SHARED_ROUNDS = 2  # Each further round of a watch keeps other steps back.
 EXCLUSIVE_SHARE = 0.25  # It does so for this share of a request timeout at most.
@@ -54,7 +54,7 @@ class Listing:
 
     def ask(self) -> set[bytes]:
         """The first call begins the watch. Returns the keys that are new."""
-        request = PartRequest(0, 0, WATCH, b"", bucket=self._bucket.number, commands=msgpack.encode(self._round))
+        request = ParticipantRequest(0, 0, WATCH, b"", bucket=self._bucket.number, commands=msgpack.encode(self._round))
         up = [*filter(self._peers.is_up, self._watchers)]
         answers = wait_for_each(lambda member, then: self._contacts.ask(member, request, then), up, len(up))
         reports = {node: answer.data for node, answer in answers.items() if answer is not None and not answer.code}
@@ -75,7 +75,7 @@ class Listing:
 class Watcher(NodeProtocol):
     """Answers the listings of all nodes."""
 
-    def __init__(self, shared: SharedState, acceptor: StepAcceptor, requests: PartRequests) -> None:
+    def __init__(self, shared: SharedState, acceptor: StepAcceptor, requests: ParticipantRequests) -> None:
         super().__init__(shared)
         self._acceptor = acceptor
         self._phantoms = acceptor.phantoms
@@ -83,7 +83,7 @@ class Watcher(NodeProtocol):
         requests.servers[WATCH] = self._serve
         requests.hearers.append(self._hear)
 
-    def _serve(self, request: PartRequest, reply: Reply) -> None:
+    def _serve(self, request: ParticipantRequest, reply: Reply) -> None:
         asked = msgpack.decode(request.commands, type=WatchRound)
         now_ms = self._now.now_ms
         if (bucket := self._buckets.get(request.bucket)) is None:

@@ -20,7 +20,7 @@ from math import inf
 from operator import attrgetter
 
 from ringwise.core import turn_end
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.locked_groups import lock_name
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers.link import Link
@@ -48,7 +48,7 @@ class _Entry:
     enforced_ms: float = inf
     unanswered: list[int] = field(default_factory=list)  # These are ids of requests.
     with_steps: list[bytes] = field(default_factory=list)  # This node had begun steps on these groups.
-    reserved: set[bytes] = field(default_factory=set)  # These groups still have the holder from that time.
+    leased: set[bytes] = field(default_factory=set)  # These groups still have the leaseholder from that time.
 
 
 class _Queues:
@@ -88,18 +88,19 @@ class _Queues:
         return True
 
 
-def _is_of_holder(lock: GroupLock) -> bool:
-    """Only the holder of a group delays SETs without an exclusive lock. Other locks wait for its step, so it must not queue."""
+def _is_of_leaseholder(lock: GroupLock) -> bool:
+    """Only the leaseholder of a group delays SETs without an exclusive lock. Other locks wait for its step, so it must not
+    queue."""
     return lock.delays_sets and not lock.exclusive
 
 
 class LockManager(NodeProtocol):
     """Grants the locks that conflict in the order of their arrival."""
 
-    def __init__(self, shared: SharedState, updates: Updates, reservations: Reservations) -> None:
+    def __init__(self, shared: SharedState, updates: Updates, granter: Granter) -> None:
         super().__init__(shared)
         self._updates = updates
-        self._reservations = reservations
+        self._granter = granter
         self.entries: dict[bytes, _Entry] = {}
         self._queues = _Queues()
         self._arrivals = count()
@@ -164,7 +165,7 @@ class LockManager(NodeProtocol):
         for entry in sorted(self._active, key=attrgetter("arrival")):
             if entry.decision not in self.entries:  # An earlier answer has ended its transaction.
                 continue
-            if entry.stage is QUEUED and _is_of_holder(entry.lock):
+            if entry.stage is QUEUED and _is_of_leaseholder(entry.lock):
                 entry.stage, entry.enforced_ms = HELD, self._now.now_ms
                 self._locked.enforce(entry.decision, entry.lock)
             elif entry.stage is QUEUED and not entry.blocked:
@@ -189,19 +190,19 @@ class LockManager(NodeProtocol):
         entry.stage, entry.enforced_ms, names = DRAINING, self._now.now_ms, entry.lock.names
         self._locked.enforce(entry.decision, entry.lock)
         entry.with_steps = [group for group in self._updates.leaseholder.by_name if lock_name(group) in names]
-        for group in [each for each in self._reservations.names if lock_name(each) in names]:
-            entry.reserved.add(group)
-            self._reservations.after_holder(group, partial(self._note_released, entry, group))
+        for group in [each for each in self._granter.names if lock_name(each) in names]:
+            entry.leased.add(group)
+            self._granter.after_leaseholder(group, partial(self._note_released, entry, group))
 
     def _note_released(self, entry: _Entry, group: bytes) -> None:
-        entry.reserved.discard(group)
+        entry.leased.discard(group)
         self._turn.asked |= turn_end.LOCKS
 
     def _is_drained(self, entry: _Entry) -> bool:
         """A step that takes a request timeout is not awaited, because the lock would keep its deadline from running."""
         while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()
-        return not (entry.with_steps or entry.reserved) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms
+        return not (entry.with_steps or entry.leased) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms
 
     def _check(self, entry: _Entry) -> float:
         now_ms = self._now.now_ms

@@ -97,7 +97,7 @@ class Locking(NodeProtocol):
         return lease.has_queued
 
     def delay_sets(self, slot: int, group: bytes) -> Work:
-        """Makes the plain SETs of a group wait for its holder (R12), until the result is called. It awaits no answer."""
+        """Makes the plain SETs of a group wait for its leaseholder (R12), until the result is called. It awaits no answer."""
         name = decision_key(self._dots.prefix, self._clock.issue(), 0)
         end_busy = self._long_steps.keep_busy(slot)
         owners = [*filter(self._may_wait_for, self._topology.serving[slot])]

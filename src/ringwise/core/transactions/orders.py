@@ -1,4 +1,4 @@
-"""What the coordinator of a transaction and the holder of a part tell each other (R17)."""
+"""What the coordinator of a transaction and the leaseholder of a participant tell each other (R17)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec import Struct, msgpack
 
 from ringwise.core.consensus.intents import Placement
 from ringwise.core.errors import Busy
-from ringwise.core.operations.group import Drafts
+from ringwise.core.operations.group import WorkingCopies
 from ringwise.core.peers.messages import NodeId
 
 # These are the kinds of orders, as they follow each other. Only a large copy needs PROMISE and PLACE.
@@ -42,17 +42,17 @@ class Expired(Busy):
 
 
 class Terms(Struct, array_like=True):
-    """These hold for all parts of an attempt."""
+    """These hold for all participants of an attempt."""
 
     prefix: bytes  # It names the bucket and its incarnation.
     level: bytes
     avoided: dict[NodeId, int]  # So many times each node has failed the transaction.
-    repairs: bool  # The holder makes the copies of a key equal before the run uses it.
+    repairs: bool  # The leaseholder makes the copies of a key equal before the run uses it.
     lead_ms: int  # The time of the run is so far ahead of the clock.
     wall_ms: int = 0
     tells_checksums: bool = False  # The client does not want to hear of its own writes (R18).
     # These keys have a condition, so a change makes them linearizable (V10).
-    marks: list[bytes] = []
+    keys_to_flag: list[bytes] = []
 
 
 class Order(Struct, array_like=True):
@@ -60,7 +60,7 @@ class Order(Struct, array_like=True):
     items: list[tuple[bytes, Item, int]] = []  # Each has a key of its group, and the seed of its random numbers.
     kind: int = RUN
     decision: bytes = b""  # This is the key that the intents name. Without one, the changes are dropped.
-    decides: bool = False  # This part is to write the decision.
+    decides: bool = False  # This participant is to write the decision.
     placement: Placement | None = None
     terms: Terms | None = None  # Only the first order has them.
 
@@ -92,7 +92,7 @@ decode_refusal = msgpack.Decoder(Refusal).decode
 
 
 class ItemRunner(Protocol):
-    """Runs items on some drafts (server/execute/part_commands.py)."""
+    """Runs items on some working copies (server/execute/participant_commands.py)."""
 
     seed: int
     now_ms: int
@@ -102,5 +102,5 @@ class ItemRunner(Protocol):
     def reply_to(self, item: Item) -> bytes: ...
 
 
-def no_commands(_node: object, _drafts: Drafts) -> ItemRunner:
+def no_commands(_node: object, _working_copies: WorkingCopies) -> ItemRunner:
     raise AssertionError("this node was made without the commands of clients")

@@ -1,162 +1,310 @@
-"""The parts that this node holds (R17). Each has one lease, which its coordinator renews, and which it passes on to its voters.
+"""A *participant* has all groups of a transaction that one owner holds for its coordinator (R17). That owner may be the
+coordinator itself.
 
-Invariant: an order is served once. A first order that came again could put new intents under a decision that has committed.
+    FETCH, RUN   items run on the leaseholder's records. Nothing is leased, and no other node hears of it
+    LOCK         a majority of each written group compares the records, and accepts the changes as an intent
+    CHECK        so it does, unless that has happened. Then a majority compares the groups that were only read
+    DECIDE       one participant writes the commit, and goes on with
+    COMMIT       the changes become ordinary records
+
+Invariant: once it has intents, it drops them only if the transaction will never commit.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from math import inf
-
-from msgspec import msgpack
+from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.errors import Busy, Failure, QuorumNotReached, TooLate
-from ringwise.core.events.publisher import KeyEvents
-from ringwise.core.local.shared_state import NodeProtocol
-from ringwise.core.operations.group import Drafts
-from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import ALIVE, RELEASE, WORKING, NodeId, PartReply, PartRequest, encode
-from ringwise.core.replication.routes import Routes
-from ringwise.core.transactions.orders import ABORTED, ItemRunner, Order, Refusal, Terms, decode_order
-from ringwise.core.transactions.part import Part
-from ringwise.core.transactions.recovery import OLD_SHARE, resolve
-from ringwise.core.transactions.voter import RENEWAL_SHARE
-from ringwise.core.transactions.voting import Tools, renew
+from ringwise.core.consensus.chosen import Change, Writer
+from ringwise.core.consensus.intents import Intent, Placement
+from ringwise.core.consistency import EACH_QUORUM, LINEARIZABLE, SYNCED_IN_EACH, Level, covering, level_named, with_sync
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import CHECKSUM, encoded, size_of
+from ringwise.core.errors import Busy, Failure
+from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.operations.group import Aborted, WorkingCopies
+from ringwise.core.peers.chunks import encode_chunk
+from ringwise.core.sink import NULL_SINK, Then
+from ringwise.core.slices import paced_if_many
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, UsedSet, store_changes
+from ringwise.core.transactions.copies import OwnCopies
+from ringwise.core.transactions.deciding import Decision, can_decide
+from ringwise.core.transactions.orders import (
+    ABORTED,
+    CHECK,
+    COMMIT,
+    DECIDE,
+    FETCH,
+    LOCK,
+    OVER_LIMIT,
+    PAUSED,
+    PLACE,
+    PROMISE,
+    REPLIES_BYTES_MAX,
+    STEP_ASIDE,
+    TOO_LONG,
+    ItemRunner,
+    Order,
+    Report,
+    Terms,
+)
+from ringwise.core.transactions.repair import repair
+from ringwise.core.transactions.voting import Frame, ParticipantVoting, Tools
+
+FETCHED_BYTES_MAX = 2 * 1024 * 1024  # The commands on further keys run at their leaseholder.
+LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run may never use.
 
 
-@dataclass(eq=False, slots=True)
-class _Lease:
-    attempt: bytes
-    part: Part
-    link: Link | None  # This node's own coordinator has none, and ends its part itself.
-    heard_ms: float
-    last_id: int = 0  # This is the id of the last order.
-    is_working: bool = False
-    commits: bool | None = None  # It is set when the coordinator has told the outcome.
+class Participant:
+    """It serves one order at a time, on a fiber."""
 
+    intent: Intent | None = None  # It is set once the run has ended, as are the next three.
+    _used: UsedSet
+    _writer: Writer
+    _voting: ParticipantVoting | None = None
+    # This is for the group that gets a large copy, which no intent can promise.
+    _placing: ParticipantVoting | None = None
+    _decision: Decision | None = None
+    _announcement: Announcement | None = None
+    _is_locked = has_changes = has_ended = False
 
-class Participant(NodeProtocol):
     def __init__(
-        self, tools: Tools, routes: Routes, events: KeyEvents, runner_for: Callable[[Drafts], ItemRunner]
+        self,
+        tools: Tools,
+        events: KeyEvents,
+        runner_for: Callable[[WorkingCopies], ItemRunner],
+        attempt: bytes,
+        bucket: Bucket,
+        terms: Terms,
     ) -> None:
-        super().__init__(tools.shared)
         self._tools = tools
-        self._routes = routes
+        self._shared = tools.shared
+        self._attempt = attempt
+        self.bucket = bucket
+        self.terms = terms
         self._events = events
-        self._runner_for = runner_for
-        self.leases: dict[bytes, _Lease] = {}  # The key names the attempt, and the oldest come first.
-        self._last_begun: dict[NodeId, tuple[Link, int]] = {}
-        self._renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
-        self._next_renewal_ms = -inf
-        self._deadlines = self._timers.watch(self.leases, self._renewal_ms, self._check)
+        self.since_ms = tools.shared.now.now_ms
+        self._fetched_bytes = 0
+        self.copies = OwnCopies(tools.shared, tools.keys, bucket, terms, partial(repair, tools, bucket, terms))
+        self.runner = runner_for(self.copies)
+        if bucket.has_events:
+            self.runner.announcement = self._announcement = Announcement(events, bucket, NULL_SINK)
+            self._announcement.begin()
 
-    @property
-    def is_quiescent(self) -> bool:
-        """V8: a part keeps the records that it has read."""
-        oldest = next(iter(self.leases.values()), None)
-        return oldest is None or self._now.now_ms - oldest.part.since_ms < self._config.kept_dead_ms * OLD_SHARE
-
-    def begin(self, attempt: bytes, bucket: Bucket, terms: Terms, link: Link | None = None) -> Part:
-        part = Part(self._tools, self._events, self._runner_for, attempt, bucket, terms)
-        self.leases[attempt] = _Lease(attempt, part, link, self._now.now_ms if link else inf)
-        self._deadlines.note_new()
-        return part
-
-    def forget(self, attempt: bytes) -> None:
-        self.leases.pop(attempt, None)
-
-    def take_order(self, link: Link, request: PartRequest) -> None:
-        order = decode_order(request.commands)
-        bucket = self._buckets.get(request.bucket)
-        if request.decision not in self.leases and order.terms is not None and self._is_new(link, request.id):
-            if bucket is None or bucket.prefix != order.terms.prefix:
-                self._refuse(link, request.id, Busy(ABORTED), {})
-                return
-            self.begin(request.decision, bucket, order.terms, link)
-        lease = self.leases.get(request.decision)
-        if lease is not None and request.id <= lease.last_id:
-            return
-        if lease is None or lease.is_working or lease.link is None:
-            self._refuse(link, request.id, Busy(ABORTED), {})
-            return
-        lease.link, lease.last_id, lease.heard_ms, lease.is_working = link, request.id, self._now.now_ms, True
-        self._shared.fibers.start(self._serve, lease, link, order)
-
-    def _is_new(self, link: Link, request_id: int) -> bool:
-        last_link, last_id = self._last_begun.get(link.peer, (None, 0))
-        if is_new := link is not last_link or request_id > last_id:
-            self._last_begun[link.peer] = link, request_id
-        return is_new
-
-    def _serve(self, lease: _Lease, link: Link, order: Order) -> None:
-        """After TooLate, the coordinator tries another holder, or this one again."""
+    def serve(self, order: Order) -> Report:
+        """Raises a Failure."""
+        # hot path
+        report = Report()
+        at_length = self._shared.slices.run
         try:
-            self._reply(link, lease.last_id, "", msgpack.encode(lease.part.serve(order)))
-        except Failure as failure:
-            is_early = failure.code == QuorumNotReached.code and self._peers.has_just_lost_link
-            self._refuse(link, lease.last_id, TooLate() if is_early else failure, lease.part.terms.avoided)
+            if order.kind == FETCH:
+                report.copies = at_length(self._fetch, order.keys)
+            elif order.keys or order.items:
+                report.replies = at_length(self._run, order)
+            if order.kind in (PROMISE, LOCK, CHECK):
+                self._prepare(self._voting or at_length(self._end_run, order), order, report)
+            elif order.kind == PLACE:
+                self._place()
+            elif order.kind == DECIDE:
+                self._decide()
+            elif order.kind == STEP_ASIDE:
+                self.step_aside()
+            elif order.kind == COMMIT:
+                self.commit()
+        except Aborted as aborted:
+            raise aborted.failure from None
+        except PageUnreadable as fault:
+            self._shared.loader.wait_for_repair(fault)
+            raise Busy(ABORTED) from None
+        report.has_ended = self.has_ended
+        return report
+
+    # -- the run
+
+    def _fetch(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        """Only the leaseholder can tell a miss (R13), or judge the expiry of a linearizable key (R7)."""
+        self.copies.fetch(paced_if_many(keys), LOADED_BYTES_MAX)
+        copies: dict[bytes, bytes] = {}
+        if self._announcement and self._events.tells_misses:
+            return copies
+        for key in filter(self.copies.rows.__contains__, paced_if_many(keys)):
+            size = size_of(record := self.copies.rows[key][2])
+            if size <= min(SENT_WHOLE_MAX, FETCHED_BYTES_MAX - self._fetched_bytes) and not is_linearizable(record):
+                copies[key] = encoded(record)
+                self._fetched_bytes = self._fetched_bytes + size
+        return copies
+
+    def _run(self, order: Order) -> list[bytes]:
+        # hot path
+        copies = self.copies
+        runner = self.runner
+        replies = []
+        room = REPLIES_BYTES_MAX
+        if self._voting is not None:
+            raise Busy(ABORTED)
+        copies.fetch(paced_if_many(order.keys))
+        for _, item, runner.seed in order.items:
+            reply = runner.reply_to(item)
+            replies.append(reply if len(reply) <= room else OVER_LIMIT + TOO_LONG.encode())
+            room -= len(replies[-1])
+        for key in paced_if_many(order.keys):
+            if key not in copies.working_copies:
+                copies.open(key, False)
+        return replies
+
+    def _end_run(self, order: Order) -> ParticipantVoting:
+        bucket = self.bucket
+        level = self._level()
+        key = order.decision or self._attempt
+        self.intent = Intent(bucket.slot_of(key), bucket.row_key(key), level.synced, order.placement)
+        self._writer = Writer(self._tools.keys.chosen, self._shared.now.now_ms)
+        self._used = UsedSet(self.copies, level, self._tools.keys, self._writer)
+        self._used.gather(self.intent.as_row(), keeps_changes=bool(order.decision))
+        if self._announcement is not None:  # R13: its events follow those of all writes that the run has seen.
+            self._events.enqueue(self._announcement)
+        self._voting = self._new_voting(level)
+        return self._voting
+
+    def _new_voting(self, level: Level) -> ParticipantVoting:
+        return ParticipantVoting(self._tools, self._attempt, self.terms, level, self.copies.inquiries)
+
+    def _level(self) -> Level:
+        """V10: a key that becomes linearizable may have writes that only one data centre knows."""
+        level = level_named(self.terms.level)
+        topology = self._shared.topology
+        owners = len(topology.owners[self.bucket.slots[0]])
+        if self.copies.flags_some and topology.spans_datacenters and self.bucket.level is not LINEARIZABLE:
+            return (
+                SYNCED_IN_EACH
+                if level.linearizable
+                else with_sync(covering((level, EACH_QUORUM), owners, True), owners)
+            )
+        return with_sync(level, owners) if level.synced or self.copies.is_linearizable else level
+
+    # -- the first phase
+
+    def _prepare(self, voting: ParticipantVoting, order: Order, report: Report) -> None:
+        # hot path
+        used = self._used
+        to_lock = []
+        if self.bucket.has_events and self._announcement is None:
+            raise Busy(ABORTED)
+        if order.kind == PROMISE and order.placement is not None:
+            self._promise_place(order.placement, voting.level)
+            return
+        if not self._is_locked:
+            self._is_locked, to_lock = True, [*used.to_lock.values()]
+            self.has_changes = self._admit([each.changes[0] for each in to_lock if each.changes])
+            if (
+                self.has_changes
+                and order.decides
+                and can_decide(self._tools, voting, self.bucket.slot_of(order.decision))
+            ):
+                self._decision = Decision(self._tools, voting, self._writer, self.bucket, order.decision)
+                to_lock.insert(0, self._decision.group)
+            # Other participants may still run. Only a decision proves that a lock without changes has outlasted them.
+            self.has_changes |= order.kind == LOCK and bool(to_lock)
+        voting.prepare(to_lock, used.to_check if order.kind == CHECK else [])
+        passed_ms = round(self._shared.now.now_ms - self.since_ms)
+        self._shared.slices.run(used.check_fields, self.terms.wall_ms - self.terms.lead_ms + passed_ms)
+        report.expiry_ms, report.is_checked = float(used.expiry_ms), order.kind == CHECK or not used.to_check
+        report.has_changes, report.is_synced = self.has_changes, voting.level.synced
+        report.can_decide = self._decision is not None
+        if self.terms.tells_checksums:
+            changes = (each for group in used.to_lock.values() for each in group.changes)
+            report.checksums = {each.row_key: bytes(each.after[CHECKSUM]) for each in changes}
+        if report.is_checked and not (voting.frames or self._placing or self._announcement):
+            self.end(is_settled=True)
+
+    def _admit(self, changes: list[Change]) -> bool:
+        """Returns whether there are any. After the decision, it would be too late to refuse their writes."""
+        keys = self._tools.keys
+        refusals = list[Failure]()
+        if not changes:
+            return False
+        if keys.pause.is_on:
+            raise Busy(PAUSED)
+        if not keys.admits(changes[0], lambda: None, Then(bool, refusals.append)):
+            raise refusals[0] if refusals else Busy(ABORTED)
+        keys.pause.enter(self)
+        return True
+
+    def _promise_place(self, placement: Placement, level: Level) -> None:
+        """Whoever finds an intent asks this group with a greater ballot. So the promise comes before all intents."""
+        group = self._used.to_lock.pop(self.bucket.group_of(placement.key))
+        group.sent.intent = encode_chunk(*zip(*[each.row for each in group.changes], strict=True))
+        self._admit(group.changes)
+        self._placing = self._new_voting(level)
+        self._placing.promise(group)
+
+    # -- the second phase
+
+    def _place(self) -> None:
+        placing = self._placing
+        is_stored = False
+        if placing is None:
+            raise Busy(ABORTED)
+        try:
+            placing.accept_promised()
+            self._store(placing)
+            is_stored = True
         finally:
-            lease.is_working = False
-        if lease.part.has_ended:
-            self.forget(lease.attempt)
-        elif lease.commits is not None:
-            self._conclude(lease)
+            self._placing = None
+            placing.end(is_stored)
 
-    def _refuse(self, link: Link, request_id: int, failure: Failure, avoided: dict[NodeId, int]) -> None:
-        refusal = Refusal(type(failure).__name__, str(failure), avoided, failure.cause)
-        self._reply(link, request_id, failure.code, msgpack.encode(refusal))
-
-    def _reply(self, link: Link, request_id: int, code: str, data: bytes) -> None:
-        self._peers.post(link, encode(PartReply(request_id, self._clock.last, code, data)))
-
-    def hear(self, attempt: bytes, word: int) -> None:
-        """Takes a message that gets no reply."""
-        if (lease := self.leases.get(attempt)) is None or lease.link is None:
-            return
-        lease.heard_ms = self._now.now_ms
-        if word != ALIVE:
-            lease.commits = word == RELEASE
-            if not lease.is_working:
-                self._shared.fibers.start(self._conclude, lease)
-
-    def link_down(self, peer: NodeId) -> None:
-        for lease in self.leases.values():
-            if lease.link is not None and lease.link.peer == peer:
-                lease.heard_ms = -inf
-                self._deadlines.wake()
-
-    def _check(self, lease: _Lease) -> float:
-        now_ms = self._now.now_ms
-        silent_ms = lease.heard_ms + self._timeout_ms
-        if now_ms >= self._next_renewal_ms:
-            self._renew_all()
-        if now_ms >= silent_ms and not lease.is_working:
-            self._shared.fibers.start(self._conclude, lease)
-        return self._timers.first(self._next_renewal_ms, silent_ms)
-
-    def _renew_all(self) -> None:
-        """With a time for each part, a node that is slow would have ever more to do."""
-        self._next_renewal_ms = self._now.now_ms + self._renewal_ms
-        renew(self._tools, [frame for each in self.leases.values() for frame in each.part.frames()])
-        for each in self.leases.values():
-            if each.is_working and each.link is not None:
-                self._reply(each.link, each.last_id, WORKING, b"")
-
-    def _conclude(self, lease: _Lease) -> None:
-        """Without a word of its coordinator, it proposes an abort, and then does as the decision says."""
-        part = lease.part
-        commits = lease.commits
-        lease.is_working = True
-        lease.link = None
+    def _decide(self) -> None:
+        if self._decision is None:
+            raise Busy(ABORTED)
         try:
-            if commits is None and part.has_changes and part.intent is not None:
-                part.step_aside()
-                commits = resolve(self._routes.run, part.bucket, part.intent)
-            if commits:
-                part.commit()
-            part.end(is_settled=True)
-        except Failure:  # The intents stay, and the next holders of their groups ask again.
-            part.end(is_settled=False)
-        self.forget(lease.attempt)
+            self._decision.commit()
+        except Failure:
+            self.step_aside()
+            raise
+        self.commit()
+
+    def step_aside(self) -> None:
+        """Lets go of the groups that another node needs to find the decision."""
+        decision = self._decision
+        placing = self._placing
+        self._decision = None
+        self._placing = None
+        if decision is not None and self._voting is not None and self._voting.frames:
+            decision.hand_over()
+        if placing is not None:
+            placing.end(is_settled=True)
+
+    def commit(self) -> None:
+        """The transaction has committed. After a Failure, the intents stay for the next leaseholders of their groups."""
+        try:
+            if self._voting is not None:
+                self._store(self._voting)
+        except Failure:
+            self.end(is_settled=False, has_committed=True)
+            raise
+        if self._decision is not None:
+            self._decision.tell_others()
+        self.end(is_settled=True, has_committed=True)
+
+    def _store(self, voting: ParticipantVoting) -> None:
+        changes = [each for frame in voting.frames for group in frame.groups for each in group.changes]
+        for at in range(0, len(changes), KEYS_AT_ONCE):
+            voting.check_topology()
+            store_changes(self._shared, self._writer, changes[at : at + KEYS_AT_ONCE])
+
+    def frames(self) -> list[Frame]:
+        """Returns those that its lease covers."""
+        return [frame for voting in (self._voting, self._placing) if voting for frame in voting.frames]
+
+    def end(self, is_settled: bool, has_committed: bool = False) -> None:
+        """`is_settled` says that its changes are stored, or will never commit."""
+        if self.has_ended:
+            return
+        self.has_ended = True
+        for voting in filter(None, (self._voting, self._placing)):
+            voting.end(is_settled)
+        self._tools.keys.pause.leave(self)
+        if self._announcement is not None:
+            (self._events.acknowledge if has_committed else self._events.drop)(self._announcement)

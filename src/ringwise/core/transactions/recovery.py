@@ -1,6 +1,6 @@
 """Decides a transaction, and recovers one whose coordinator has failed (R17).
 
-The decision is written once, by consensus. The coordinator proposes a commit. A node that finds an intent without its holder
+The decision is written once, by consensus. The coordinator proposes a commit. A node that finds an intent without its leaseholder
 proposes an abort, and then finishes or drops the intent as the decision says. A fiber waits for that, or gets a Failure.
 """
 

@@ -16,14 +16,14 @@ from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.errors import Busy, Failure, UnknownOutcome
 from ringwise.core.fibers import wait_for_each
-from ringwise.core.operations.group import Drafts, WideStep
+from ringwise.core.operations.group import WideStep, WorkingCopies
 from ringwise.core.operations.table import READ_LATEST
 from ringwise.core.peers.messages import BulkGroup
 from ringwise.core.sink import Then
 from ringwise.core.transactions.changes import Group
 from ringwise.core.transactions.orders import ABORTED, Terms
 from ringwise.core.transactions.recovery import STEPS_AT_ONCE
-from ringwise.core.transactions.voting import PartVoting, Tools
+from ringwise.core.transactions.voting import ParticipantVoting, Tools
 
 
 class _Reading(WideStep, kw_only=True):
@@ -34,15 +34,15 @@ class _Reading(WideStep, kw_only=True):
     def named_keys(self) -> list[bytes]:
         return self.keys
 
-    def run_in(self, drafts: Drafts) -> bytes:
+    def run_in(self, working_copies: WorkingCopies) -> bytes:
         for key in self.keys:
-            drafts.open(key, False)
+            working_copies.open(key, False)
         return b""
 
 
 class _Here(Then):
     def is_forwarded(self) -> bool:
-        """An owner that lacks a large collection refuses the step, and the coordinator chooses another holder (V4)."""
+        """An owner that lacks a large collection refuses the step, and the coordinator chooses another leaseholder (V4)."""
         return True
 
     def replied(self, index: int, reply: bytes) -> None:
@@ -66,7 +66,7 @@ def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> Non
             own[0], _Reading(READ_LATEST, (), own[0], True, keys=own), level, _Here(then, then), 0, bucket
         )
 
-    differing = PartVoting(tools, b"", terms, level, 0).differing([*groups.values()])
+    differing = ParticipantVoting(tools, b"", terms, level, 0).differing([*groups.values()])
     for outcome in wait_for_each(read, differing, STEPS_AT_ONCE, until_failure=True).values():
         if isinstance(outcome, Failure):
             raise Busy(ABORTED) if outcome.code == UnknownOutcome.code else outcome

@@ -19,27 +19,27 @@ from ringwise.core.peers.messages import (
     WORKING,
     Answer,
     NodeId,
-    PartReply,
-    PartRequest,
+    ParticipantReply,
+    ParticipantRequest,
     encode,
 )
-from ringwise.core.transactions.participant import Participant
+from ringwise.core.transactions.participants import Participants
 from ringwise.core.transactions.recovery import OLD_SHARE
 from ringwise.core.transactions.voter import RENEWAL_SHARE
 
 Reply: TypeAlias = Callable[[bytes | Failure], None]
-Then: TypeAlias = Callable[[PartReply | None], None]  # None says that there will be no reply.
+Then: TypeAlias = Callable[[ParticipantReply | None], None]  # None says that there will be no reply.
 _WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
 
 
-class PartRequests(NodeProtocol):
+class ParticipantRequests(NodeProtocol):
     """Both ends at one node. Other protocols add themselves to `servers`, by the kind of request, and to `hearers`."""
 
-    def __init__(self, shared: SharedState, participant: Participant) -> None:
+    def __init__(self, shared: SharedState, participants: Participants) -> None:
         super().__init__(shared)
-        self._participant = participant
-        self.servers: dict[int, Callable[[PartRequest, Reply], None]] = {}
-        self.hearers: list[Callable[[bytes, int], None]] = [participant.hear]
+        self._participants = participants
+        self.servers: dict[int, Callable[[ParticipantRequest, Reply], None]] = {}
+        self.hearers: list[Callable[[bytes, int], None]] = [participants.hear]
         self.open: dict[Contacts, Contacts] = {}  # The oldest come first.
         renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
         self.deadlines = self._timers.watch(self.open, renewal_ms, Contacts.keep_alive)
@@ -50,18 +50,18 @@ class PartRequests(NodeProtocol):
         oldest = next(iter(self.open), None)
         return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
 
-    def receive(self, link: Link, request: PartRequest) -> None:
+    def receive(self, link: Link, request: ParticipantRequest) -> None:
         self._shared.requests += 1
         self._clock.follow(request.stamp, self._now.wall_ms)
         if request.kind == ORDER:
-            self._participant.take_order(link, request)
+            self._participants.take_order(link, request)
         else:
             self.serve(request, lambda reply: self._peers.post(link, encode(reply)))
 
-    def serve(self, request: PartRequest, then: Callable[[PartReply], object]) -> None:
+    def serve(self, request: ParticipantRequest, then: Callable[[ParticipantReply], object]) -> None:
         def reply(outcome: bytes | Failure) -> None:
             code, data = ("", outcome) if isinstance(outcome, bytes) else (outcome.code, str(outcome).encode())
-            then(PartReply(request.id, self._clock.last, code, data))
+            then(ParticipantReply(request.id, self._clock.last, code, data))
 
         if request.kind in _WORDS:
             for hear in self.hearers:
@@ -81,7 +81,7 @@ class _Asked(Request):
     nested: ClassVar[bool] = True
 
     def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, PartReply):
+        if isinstance(message, ParticipantReply):
             self._contacts.hear(self, message)
 
     def lost(self, peer: NodeId) -> None:
@@ -93,7 +93,7 @@ class _Asked(Request):
 class Contacts:
     """The nodes that hold something under one name. The caller has to `end` it."""
 
-    def __init__(self, shared: SharedState, requests: PartRequests, name: bytes) -> None:
+    def __init__(self, shared: SharedState, requests: ParticipantRequests, name: bytes) -> None:
         self._shared = shared
         self._peers = shared.peers
         self._requests = requests
@@ -105,7 +105,7 @@ class Contacts:
         requests.open[self] = self
         requests.deadlines.note_new()
 
-    def ask(self, node: NodeId, request: PartRequest, then: Then) -> None:
+    def ask(self, node: NodeId, request: ParticipantRequest, then: Then) -> None:
         """Gives the request its id, its stamp and this name."""
         peers = self._peers
         request = structs.replace(request, id=peers.next_id(), stamp=self._shared.clock.last, decision=self._name)
@@ -117,7 +117,7 @@ class Contacts:
         if not peers.ask(node, asked, encode(request)):
             asked.lost(node)
 
-    def hear(self, asked: _Asked, reply: PartReply | None) -> None:
+    def hear(self, asked: _Asked, reply: ParticipantReply | None) -> None:
         if reply is None:
             self.given_up.add(asked.node)
         elif reply.code == WORKING:
@@ -143,7 +143,7 @@ class Contacts:
         return self._alive_ms + renewal_ms
 
     def tell(self, node: NodeId, word: int) -> None:
-        request = PartRequest(0, self._shared.clock.last, word, self._name)
+        request = ParticipantRequest(0, self._shared.clock.last, word, self._name)
         if node == self._peers.me:
             self._requests.serve(request, bool)
         elif (link := self._peers.links.get(node)) is not None:

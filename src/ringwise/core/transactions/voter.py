@@ -1,7 +1,8 @@
-"""An owner's votes on the parts of transactions (R17), at their holder and at its voters. The protocol is in voting.py.
+"""An owner's votes on the participants of transactions (R17), at their leaseholder and at its voters. The protocol is in
+voting.py.
 
-A *grip* on some groups is their reservation (R11) together with a promise (R12). So other steps wait for it, and take the groups
-over if it lapses. It never queues, and all its groups share one lease.
+A transaction's lease on some groups is their ordinary lease (R11) together with a promise (R12). So other steps wait for it,
+and take the groups over if it lapses. It never queues, and all its groups share one lease.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ RENEWAL_SHARE = 0.25  # A lease is renewed after this share of a request timeout
 
 
 @dataclass(eq=False, slots=True)
-class Grip:
+class TransactionLease:
     peer: NodeId
     ballot: bytes
     epoch: int
@@ -47,10 +48,10 @@ class Voter(NodeProtocol):
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
         super().__init__(shared)
         self._acceptor = acceptor
-        self._reservations = acceptor.reservations
+        self._granter = acceptor.granter
         self._loading: set[bytes] = set()  # These ballots have requests that wait for the disk, and are still wanted.
-        self.grips: dict[bytes, Grip] = {}  # Other nodes hold these. The key is the ballot.
-        self._deadlines = self._timers.watch(self.grips, self._config.request_timeout_ms, self._check)
+        self.leases: dict[bytes, TransactionLease] = {}  # Other nodes hold these. The key is the ballot.
+        self._deadlines = self._timers.watch(self.leases, self._config.request_timeout_ms, self._check)
 
     def unfit(self, groups: Sequence[BulkGroup], ballot: bytes) -> list[int]:
         """Returns the positions of those that are in use here, or have other records. It may wait, and raise a Failure.
@@ -77,33 +78,33 @@ class Voter(NodeProtocol):
 
     def _is_available(self, group: BulkGroup, ballot: bytes) -> bool:
         # hot path
-        if group.name in self._reservations.open_groups:
+        if group.name in self._granter.open_groups:
             return group.intent is not None and self._acceptor.has_promised(group.name, ballot)
         return group.intent is None or (
-            self._reservations.is_free(group.name) and self._acceptor.can_promise(group.name, ballot)
+            self._granter.is_free(group.name) and self._acceptor.can_promise(group.name, ballot)
         )
 
-    def take(self, grip: Grip, groups: list[BulkGroup]) -> None:
-        """The groups must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision."""
+    def take(self, lease: TransactionLease, groups: list[BulkGroup]) -> None:
+        """The groups must be fit. A mere promise takes no lease, so nobody waits for the key of a decision."""
         # hot path
         acceptor = self._acceptor
-        is_near = grip.peer not in self._topology.distant
-        grip.names.update({each.name: None for each in groups if each.intent is not None})
+        is_near = lease.peer not in self._topology.distant
+        lease.names.update({each.name: None for each in groups if each.intent is not None})
         for each in groups:
             if each.intent == b"" and not acceptor.is_open(each.name):
-                terms = grip.ballot, each.row_keys, grip.is_synced, grip.scope, is_near
+                terms = lease.ballot, each.row_keys, lease.is_synced, lease.scope, is_near
                 votes = acceptor.promise(each.name, each.slot, *terms)
-                if grip.peer != self._peers.me:
+                if lease.peer != self._peers.me:
                     acceptor.log_open(votes)
         if with_intents := [each for each in groups if each.intent]:
-            self._reservations.lock(grip, with_intents)
-            acceptor.promise_all(grip, with_intents)
+            self._granter.lock(lease, with_intents)
+            acceptor.promise_all(lease, with_intents)
 
-    def accept(self, grip: Grip, groups: list[BulkGroup]) -> None:
+    def accept(self, lease: TransactionLease, groups: list[BulkGroup]) -> None:
         if with_intents := [each for each in groups if each.intent]:
-            self._acceptor.accept_all(grip, with_intents)
+            self._acceptor.accept_all(lease, with_intents)
 
-    def let_go(self, grip: Grip | None, message: UnlockGroups) -> None:
+    def let_go(self, lease: TransactionLease | None, message: UnlockGroups) -> None:
         # hot path
         acceptor = self._acceptor
         names = message.names
@@ -115,10 +116,10 @@ class Voter(NodeProtocol):
                 acceptor.take_apart(vote)
         for name in names if message.is_settled else ():
             self._settle(name, message)
-        if grip is not None:
+        if lease is not None:
             for name in message.names:
-                grip.names.pop(name, None)
-            self._reservations.unlock(grip, message.names)
+                lease.names.pop(name, None)
+            self._granter.unlock(lease, message.names)
 
     def _settle(self, name: bytes, message: UnlockGroups) -> None:
         """A mere promise is withdrawn, since no majority may have seen that nothing earlier is pending."""
@@ -134,19 +135,19 @@ class Voter(NodeProtocol):
             else:
                 acceptor.withdraw(name, ballot)
 
-    def renew(self, grips: Sequence[Grip]) -> None:
+    def renew(self, leases: Sequence[TransactionLease]) -> None:
         """The steps that wait for these groups have no deadline until the next renewal (B6). The first group of each may have
         only a promise, which must not count as abandoned."""
-        for grip in grips:
-            grip.renewed_ms = self._now.now_ms
-            if vote := self._acceptor.joint.by_ballot.get(grip.ballot):
-                vote.used_ms = grip.renewed_ms
-            if (first := self._acceptor.groups.get(next(iter(grip.names), b""))) and first.asked == grip.ballot:
-                first.used_ms = grip.renewed_ms
-        for slot in self._reservations.slots_awaiting({*grips}):
+        for lease in leases:
+            lease.renewed_ms = self._now.now_ms
+            if vote := self._acceptor.joint.by_ballot.get(lease.ballot):
+                vote.used_ms = lease.renewed_ms
+            if (first := self._acceptor.groups.get(next(iter(lease.names), b""))) and first.asked == lease.ballot:
+                first.used_ms = lease.renewed_ms
+        for slot in self._granter.slots_awaiting({*leases}):
             self._timers.after(RENEWAL_SHARE * self._config.request_timeout_ms, self._long_steps.keep_busy(slot))
 
-    # -- for the holders at other nodes
+    # -- for the leaseholders at other nodes
 
     def receive(self, link: Link, message: LockGroups) -> None:
         self._shared.requests += 1
@@ -163,7 +164,7 @@ class Voter(NodeProtocol):
         self._loading.discard(message.ballot)
         self._acceptor.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads, message.is_synced)
 
-    def _vote(self, holder: NodeId, message: LockGroups, only_reads: bool) -> StepVote:
+    def _vote(self, leaseholder: NodeId, message: LockGroups, only_reads: bool) -> StepVote:
         # hot path
         acceptor = self._acceptor
         ballot = message.ballot
@@ -174,36 +175,38 @@ class Voter(NodeProtocol):
         if not (groups and ballot in self._loading) or (self._store.is_full and not only_reads):
             return StepVote(message.id, messages.OVERLOADED)
         latest = self._topology.moved_last([each.slot for each in groups], message.epoch)
-        if refusal := acceptor.refusal(holder, message.epoch, groups[0].name, latest):
+        if refusal := acceptor.refusal(leaseholder, message.epoch, groups[0].name, latest):
             return StepVote(message.id, refusal)
         if unfit:
             return StepVote(message.id, messages.OUTBID, acceptor.new_ballot(), differing=unfit)
         if not only_reads:
-            self._take_all(holder, message)
+            self._take_all(leaseholder, message)
         return StepVote(message.id)
 
-    def _take_all(self, holder: NodeId, message: LockGroups) -> None:
-        new = Grip(holder, message.ballot, message.epoch, message.scope, message.is_synced, self._now.now_ms)
-        grip = self.grips.setdefault(message.ballot, new)
+    def _take_all(self, leaseholder: NodeId, message: LockGroups) -> None:
+        new = TransactionLease(
+            leaseholder, message.ballot, message.epoch, message.scope, message.is_synced, self._now.now_ms
+        )
+        lease = self.leases.setdefault(message.ballot, new)
         self._deadlines.note_new()
         for group in message.groups:
             if group.intent:
                 decode_chunk(group.intent)  # Bad bytes close the link now, and do not wait in the log.
-        self.take(grip, message.groups)
-        self.accept(grip, message.groups)
+        self.take(lease, message.groups)
+        self.accept(lease, message.groups)
 
     def receive_renewal(self, _link: Link, message: RenewGroups) -> None:
-        self.renew([*filter(None, map(self.grips.get, message.ballots))])
+        self.renew([*filter(None, map(self.leases.get, message.ballots))])
 
     def receive_unlock(self, _link: Link, message: UnlockGroups) -> None:
         self._loading.discard(message.ballot)
-        self.let_go(grip := self.grips.get(message.ballot), message)
-        if grip is not None and not grip.names:
-            del self.grips[message.ballot]
+        self.let_go(lease := self.leases.get(message.ballot), message)
+        if lease is not None and not lease.names:
+            del self.leases[message.ballot]
 
-    def _check(self, grip: Grip) -> float:
-        if self._now.now_ms < (due_ms := grip.renewed_ms + self._timeout_ms):
+    def _check(self, lease: TransactionLease) -> float:
+        if self._now.now_ms < (due_ms := lease.renewed_ms + self._timeout_ms):
             return due_ms
-        del self.grips[grip.ballot]
-        self._reservations.lapse(grip, grip.names)
+        del self.leases[lease.ballot]
+        self._granter.lapse(lease, lease.names)
         return inf

@@ -1,12 +1,12 @@
-"""A holder and its *voters*, with which it is a majority of each set of owners, agree on the groups of a part (R17).
+"""A leaseholder and its *voters*, with which it is a majority of each set of owners, agree on the groups of a participant (R17).
 
-    the holder promises a ballot ─▶ the voters compare their records, promise, and accept the intents
-        ─▶ the holder compares once more, and accepts them, too
+    the leaseholder promises a ballot ─▶ the voters compare their records, promise, and accept the intents
+        ─▶ the leaseholder compares once more, and accepts them, too
 
 The groups with the same voters share a frame and a ballot. Ballots and pending changes are those of any agreed step (R12), so the
-next holder of a group finishes or drops what is left.
+next leaseholder of a group finishes or drops what is left.
 
-Invariants (tests/core/transactions/test_part_model.py)
+Invariants (tests/core/transactions/test_participant_model.py)
 * Nobody accepts before a majority has promised with no step open. So several voters are asked twice.
 * A group that was only read is checked after all promises. Only a lone voter can do that in the frame of its last promise.
 """
@@ -32,14 +32,14 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
 from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
 from ringwise.core.transactions.orders import ABORTED, LOST, UNABLE, Conflict, Terms
-from ringwise.core.transactions.voter import Grip, Voter
+from ringwise.core.transactions.voter import TransactionLease, Voter
 from ringwise.core.updates.updates import Updates
 
 MS_A_KEY = 1.0  # A slow voter gets so much more time for each key, because another attempt would cost more.
 
 
 class Tools(Struct):
-    """The protocols of a node that its parts use."""
+    """The protocols of a node that its participants use."""
 
     shared: SharedState
     keys: LeasedKeys
@@ -49,13 +49,13 @@ class Tools(Struct):
 
 class Frame(Struct, eq=False):
     voters: tuple[NodeId, ...]
-    grip: Grip
+    lease: TransactionLease
     groups: list[Group] = []
     sent: list[BulkGroup] = []
     size: int = 0
 
 
-class PartVoting:
+class ParticipantVoting:
     """Its methods wait, and raise a Failure if the transaction cannot commit. The caller has to `end` it."""
 
     def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
@@ -157,7 +157,7 @@ class PartVoting:
             if not frames:
                 self.check_topology()
             if (frame := frames.get(voters := self.voters_of(group.sent.slot))) is None:
-                frame = frames[voters] = Frame(voters, self._new_grip())
+                frame = frames[voters] = Frame(voters, self._new_lease())
             frame.groups.append(group)
             frame.sent.append(group.sent)
             frame.size += (length := len(group.sent.intent or group.sent.name))
@@ -166,10 +166,10 @@ class PartVoting:
         if frames:
             yield [*frames.values()]
 
-    def _new_grip(self) -> Grip:
+    def _new_lease(self) -> TransactionLease:
         shared = self._shared
         scope = EACH if self.level.read_scope == EACH else EVERYWHERE
-        return Grip(
+        return TransactionLease(
             shared.peers.me, self._acceptor.new_ballot(), self._epoch, scope, self.level.synced, shared.now.now_ms
         )
 
@@ -178,13 +178,13 @@ class PartVoting:
         proposals = self._shared.proposals
         for frame in frames:
             changes = [each for group in frame.groups for each in group.changes]
-            if self._voter.unfit(frame.sent, frame.grip.ballot) or self._is_in_use(frame, changes):
+            if self._voter.unfit(frame.sent, frame.lease.ballot) or self._is_in_use(frame, changes):
                 raise Conflict
             self.check_topology()
-            self._voter.take(frame.grip, frame.sent)
+            self._voter.take(frame.lease, frame.sent)
             for each in changes:  # V2: a plain SET must not issue the same dots.
                 proposals[each.row_key] = each.record, each.after
-            if frame.grip.names:
+            if frame.lease.names:
                 self.frames.append(frame)
 
     def _is_in_use(self, frame: Frame, changes: list[Change]) -> bool:
@@ -224,15 +224,15 @@ class PartVoting:
         """
         # hot path
         acceptor = self._acceptor
-        grip = frame.grip
-        if self._voter.unfit(frame.sent, grip.ballot):
+        lease = frame.lease
+        if self._voter.unfit(frame.sent, lease.ballot):
             raise Conflict
         self.check_topology()
         for each in frame.sent:
             if each.intent is None and acceptor.settled(each.name, EVERYWHERE) > last[each.name]:
                 raise Conflict
         if accepts:
-            self._voter.accept(grip, frame.sent)
+            self._voter.accept(lease, frame.sent)
 
     def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
         """Returns for each frame the voters that have found unfit groups, with the positions of these."""
@@ -246,7 +246,7 @@ class PartVoting:
     def _begin_round(self, frame: Frame, with_intents: bool, patience_ms: Callable[[], float]) -> Future:
         """Asks the voters of a frame, and returns a future for the round. No other owner has compared its groups."""
         sent = frame.sent
-        grip = frame.grip
+        lease = frame.lease
         if not with_intents:
             sent = [structs.replace(each, intent=each.intent and b"") for each in sent]
         ended = Future()
@@ -255,13 +255,13 @@ class PartVoting:
             self._tools.keys.rounds, sent[0].name, slots, self._epoch, self.level, ended.set, True, patience_ms
         )
         head = round_.id, self._epoch, self._shared.clock.last
-        round_.send(LockGroups(*head, grip.ballot, sent, grip.scope, grip.is_synced), frame.voters)
+        round_.send(LockGroups(*head, lease.ballot, sent, lease.scope, lease.is_synced), frame.voters)
         round_.note(self._shared.peers.me, True)
         return ended
 
     def _patience_with_queue_ms(self, patience_ms: float) -> float:
         """Adds time for the other groups that a voter may have to serve. A voter with many is only busy."""
-        return patience_ms + MS_A_KEY * len(self._acceptor.reservations.names)
+        return patience_ms + MS_A_KEY * len(self._acceptor.granter.names)
 
     def _patience_ms(self) -> float:
         """The next attempt avoids a slow voter, and waits longer. That gains nothing if the votes wait for disks."""
@@ -310,25 +310,25 @@ class PartVoting:
                         may_lack = may_lack or not each.stored_at
                     else:
                         withdraw(shared.proposals, each.row_key, each.after)
-                        if not is_settled:  # V2: another holder may still store these dots.
+                        if not is_settled:  # V2: another leaseholder may still store these dots.
                             shared.dots.retire(each.after)
-            self.let_go(frame, [*frame.grip.names], is_settled, may_lack)
+            self.let_go(frame, [*frame.lease.names], is_settled, may_lack)
         if self.frames:
             shared.peers.timers.after(0, partial(self.end, is_settled))
 
     def let_go(self, frame: Frame, names: list[bytes], is_settled: bool, may_lack: bool = False) -> None:
         for voter in frame.voters:
-            _tell(self._shared, voter, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack))
-        self._voter.let_go(frame.grip, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack=False))
+            _tell(self._shared, voter, UnlockGroups(frame.lease.ballot, names, is_settled, may_lack))
+        self._voter.let_go(frame.lease, UnlockGroups(frame.lease.ballot, names, is_settled, may_lack=False))
 
 
 def renew(tools: Tools, frames: list[Frame]) -> None:
-    """Each voter gets one message, however many parts have these frames."""
-    tools.voter.renew([each.grip for each in frames])
+    """Each voter gets one message, however many participants have these frames."""
+    tools.voter.renew([each.lease for each in frames])
     ballots = defaultdict[NodeId, list[bytes]](list)
     for frame in frames:
         for voter in frame.voters:
-            ballots[voter].append(frame.grip.ballot)
+            ballots[voter].append(frame.lease.ballot)
     for voter, some in ballots.items():
         _tell(tools.shared, voter, RenewGroups(some))
 

@@ -225,7 +225,7 @@ class CatchUp(NodeProtocol):
         if not is_intact(record):
             return None
         if not missing.patient and (ordinary := conversion.without_promise(record)) is not record:
-            # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the holder's write.
+            # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the leaseholder's write.
             return self._merge(job, missing, ordinary)
         state: bytes | None
         if missing.is_stored and self.is_long_join(missing.row_key, local, record):

@@ -1,6 +1,6 @@
 """Builds a large copy, and brings it to the owners of its target (V11). Any node does that.
 
-    a worker builds the next part ─┬─▶ both have ended ─▶ the next round
+    a worker builds the next chunk ─┬─▶ both have ended ─▶ the next round
     the owners stage the last one ─┘
 
 So a copy is as fast as its slowest owner. An owner that fails drops out, and catches up later (V4).
@@ -19,7 +19,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.amending import Amendment, amend, can_amend
-from ringwise.core.data.collections.building import Content, Part, Source, build
+from ringwise.core.data.collections.building import CollectionChunk, Content, Source, build
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import size_of
@@ -31,15 +31,15 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers import messages
-from ringwise.core.peers.messages import AmendStaged, FindStaged, NodeId, StagedReply, StagePart
-from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, NextPart, StagedCopies
+from ringwise.core.peers.messages import AmendStaged, FindStaged, NodeId, StageChunk, StagedReply
+from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, NextChunk, StagedCopies
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait
 SOURCES_KEPT = (
     BUILT_AT_ONCE  # of the latest copies, for their amendments. Each holds on to the pages of an earlier state
 )
 SILENT_TIMEOUTS = KEPT_TIMEOUTS // 2  # an owner may have to wait for two flushes
-ATTEMPTS_MAX = 4  # of one step: plain SETs and repairs may change its keys although they are reserved
+ATTEMPTS_MAX = 4  # of one step: plain SETs and repairs may change its keys although they are leased
 TOO_OFTEN = f"the keys have changed during {ATTEMPTS_MAX} copies, nothing was done; try again"
 
 
@@ -51,8 +51,8 @@ class Staged(NamedTuple):
 
 
 Outcome: TypeAlias = Staged | Failure | None  # None: too few owners are up, so it has not begun
-P = TypeVar("P", Part, Amendment)
-_Parts: TypeAlias = Generator[P | Tree, Any, None]  # as `Building`
+P = TypeVar("P", CollectionChunk, Amendment)
+_Chunks: TypeAlias = Generator[P | Tree, Any, None]  # as `Building`
 Answers: TypeAlias = dict[NodeId, int]  # 0, or the reason for a refusal
 
 
@@ -165,7 +165,7 @@ class _Owners(NodeProtocol):
     def ask(
         self,
         owners: Sequence[NodeId],
-        message: NextPart | FindStaged,
+        message: NextChunk | FindStaged,
         timeouts: float,
         then: Callable[[Answers], None],
     ) -> None:
@@ -173,7 +173,7 @@ class _Owners(NodeProtocol):
         end_ms = self._now.now_ms + timeouts * self._timeout_ms
         self._shared.jobs.start(lambda job: then(self._answers(job, owners, message, end_ms)), holds_records=never)
 
-    def _answers(self, job: Job, owners: Sequence[NodeId], message: NextPart | FindStaged, end_ms: float) -> Answers:
+    def _answers(self, job: Job, owners: Sequence[NodeId], message: NextChunk | FindStaged, end_ms: float) -> Answers:
         me = self._peers.me
         sent = job.ask_each([each for each in owners if each != me], message, StagedReply, background=True)
         questions: list[Question[StagedReply]] = [*sent]
@@ -211,9 +211,9 @@ class _Copy(NodeProtocol):
         """Makes it from nothing."""
         actor = self._dots.single_use_actor()
         stamp = self._clock.issue()
-        parts = build(content, actor, stamp, self._bytes_max)
-        last = self._send(parts, lambda number, part: StagePart(*self._head(), actor, content.role, number, part))
-        if not isinstance(last, Part):
+        chunks = build(content, actor, stamp, self._bytes_max)
+        last = self._send(chunks, lambda number, chunk: StageChunk(*self._head(), actor, content.role, number, chunk))
+        if not isinstance(last, CollectionChunk):
             return last
         assert last.totals is not None
         return Staged(actor, last.totals.count, stamp, {actor: last.totals.count})
@@ -225,8 +225,8 @@ class _Copy(NodeProtocol):
             return None
         actor = self._dots.single_use_actor()
         before = earlier.staged
-        parts = amend(earlier.source, before.vector, source, actor, before.stamp)
-        last = self._send(parts, lambda number, part: AmendStaged(*self._head(), actor, before.actor, number, part))
+        chunks = amend(earlier.source, before.vector, source, actor, before.stamp)
+        last = self._send(chunks, lambda number, chunk: AmendStaged(*self._head(), actor, before.actor, number, chunk))
         if not isinstance(last, Amendment):
             return last
         return Staged(actor, source.rows.size, before.stamp, {**before.vector, actor: last.last_counter})
@@ -234,8 +234,8 @@ class _Copy(NodeProtocol):
     def _head(self) -> tuple[int, int, int, bytes]:
         return self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
 
-    def _send(self, parts: _Parts[P], message_of: Callable[[int, P], NextPart]) -> P | Failure | None:
-        """Sends the owners one part after another, and returns the last one when enough of them have all.
+    def _send(self, chunks: _Chunks[P], message_of: Callable[[int, P], NextChunk]) -> P | Failure | None:
+        """Sends the owners one chunk after another, and returns the last one when enough of them have all.
 
         Returns None if too few are up, or if one lacks the body that is to be amended.
         """
@@ -245,13 +245,13 @@ class _Copy(NodeProtocol):
         if replicas.votes(left) < need:
             return None
         numbers = count()
-        part = self._build_part(parts)
-        while not isinstance(part, Failure):
-            sent = part
+        chunk = self._build_chunk(chunks)
+        while not isinstance(chunk, Failure):
+            sent = chunk
             answered = Future()
             self._owners.ask(left, message_of(next(numbers), sent), SILENT_TIMEOUTS, answered.set)
             if not sent.is_last:
-                part = self._build_part(parts)
+                chunk = self._build_chunk(chunks)
             refusals: Answers = answered.get()
             if isinstance(sent, Amendment) and messages.LACKING in refusals.values():
                 return None
@@ -260,14 +260,14 @@ class _Copy(NodeProtocol):
                 return QuorumNotReached(need, votes)
             if sent.is_last:
                 break
-        return part
+        return chunk
 
-    def _build_part(self, parts: _Parts[P]) -> P | Failure:
-        """Has a worker build the next part. On the way, a sort may need some of its runs on the disk."""
+    def _build_chunk(self, chunks: _Chunks[P]) -> P | Failure:
+        """Has a worker build the next chunk. On the way, a sort may need some of its runs on the disk."""
         try:
-            built = self._compute(parts, None)
+            built = self._compute(chunks, None)
             while isinstance(built, Tree):
-                built = self._compute(parts, self._spill(built))
+                built = self._compute(chunks, self._spill(built))
         except PageUnreadable as fault:
             return fault.failure
         except Failure as failure:
@@ -276,8 +276,8 @@ class _Copy(NodeProtocol):
             return failure_of(mistake, self._conditions)
         return built
 
-    def _compute(self, parts: _Parts[P], spilled: Tree | None) -> P | Tree:
-        built: P | Tree = self._job.wait(partial(self._store.compute, partial(parts.send, spilled)))
+    def _compute(self, chunks: _Chunks[P], spilled: Tree | None) -> P | Tree:
+        built: P | Tree = self._job.wait(partial(self._store.compute, partial(chunks.send, spilled)))
         return built
 
     def _spill(self, run: Tree) -> Tree:

@@ -1,7 +1,7 @@
 """An owner's part in a restore (S8): it checks and stores the records that `ringwise restore` sends.
 
     pieces of a batch ─▶ a worker checks each record ─▶ memtable; as in a join, most records pass the log by (T4)
-    parts of a large collection (restored_parts.py) ─▶ a worker checks each row ─▶ staged pages ─▶ its head, likewise
+    chunks of a large collection (restored_chunks.py) ─▶ a worker checks each row ─▶ staged pages ─▶ its head, likewise
 
 Only a cluster that is being restored takes such records. Nothing else writes to it, and a second run sends the same records
 again. So a record replaces the present one, and nothing is merged. The verification at the end flushes the memtable.
@@ -28,7 +28,7 @@ from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.chunks import Chunk, encode_rows
-from ringwise.core.transfer.restored_parts import Assembly, Part, parts_of
+from ringwise.core.transfer.restored_chunks import Assembly, RestoredChunk, chunks_of
 from ringwise.core.transfer.tree_transfer import LOGGED_BYTES_MAX
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
 
@@ -36,7 +36,9 @@ BATCH_ROWS_MAX = 1_000  # a millisecond or two of the event loop
 BATCH_BYTES_MAX = MEMBER_FRAME_BYTES_MAX  # so that the largest record fits
 STAGED_BYTES_MAX = 64 * 1024 * 1024  # at once: the command waits for their flush
 
-_decoder = msgspec.msgpack.Decoder(Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)] | Part)
+_decoder = msgspec.msgpack.Decoder(
+    Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)] | RestoredChunk
+)
 
 
 class _Batch(NamedTuple):
@@ -59,11 +61,11 @@ def in_parts(row_key: bytes, record: bytes) -> Iterator[bytes] | None:
     if size_of(record) <= head.INLINE_BYTES_MAX or not may_have_pages(row_key):
         return None
     state = head.collection_in(record := indexed_if_large(record))
-    return parts_of(row_key, record) if state is not None and state.rows.size else None
+    return chunks_of(row_key, record) if state is not None and state.rows.size else None
 
 
 class RestoreReceiver(NodeProtocol):
-    """Takes one batch at a time. A batch is a list of (row key, record) in msgpack, or a `Part`."""
+    """Takes one batch at a time. A batch is a list of (row key, record) in msgpack, or a `RestoredChunk`."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -127,7 +129,7 @@ class RestoreReceiver(NodeProtocol):
             done(Refused(f"the batch is malformed: {batch}"))
             return
         if isinstance(batch, _Assembled):
-            self._take_part(backup, done, *batch)
+            self._take_chunk(backup, done, *batch)
             return
         refusal = self._refusal(backup) or self._misfit(batch.slots, batch.prefixes, batch.stamp)
         if refusal is None:
@@ -143,7 +145,7 @@ class RestoreReceiver(NodeProtocol):
         present = self._store.find(slot, row_key)
         self._journal.store(slot, row_key, None if present is None else present[:CHECKSUM_BYTES], record, chunk=chunk)
 
-    def _take_part(
+    def _take_chunk(
         self, backup: str, done: Callable[[Failure | None], None], assembly: Assembly, is_complete: bool
     ) -> None:
         slot = slot_of_row(row_key := assembly.head.row_key)
@@ -185,7 +187,7 @@ class RestoreReceiver(NodeProtocol):
 def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Assembled:
     """Raises RecordDamaged, PageUnreadable and msgspec.DecodeError."""
     batch = _decoder.decode(data)
-    if isinstance(batch, Part):
+    if isinstance(batch, RestoredChunk):
         return _assembled(batch, assembly)
     by_bucket: defaultdict[bytes, Chunk] = defaultdict(lambda: Chunk([], [], [], []))
     logged = []
@@ -204,14 +206,14 @@ def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Ass
     return _Batch([rows for rows in by_bucket.values() if rows.slots], logged, slots, set(by_bucket), stamp)
 
 
-def _assembled(part: Part, assembly: Assembly | None) -> _Assembled:
-    if part.head is not None:
-        _check_row_key(part.head.row_key)
-        assembly = Assembly.of(part.head)
+def _assembled(restored_chunk: RestoredChunk, assembly: Assembly | None) -> _Assembled:
+    if restored_chunk.head is not None:
+        _check_row_key(restored_chunk.head.row_key)
+        assembly = Assembly.of(restored_chunk.head)
     if assembly is None:
         raise RecordDamaged("this node lacks the first parts of a collection; has it restarted?")
-    assembly = assembly.with_part(part)
-    return _Assembled(assembly, part.is_last and bool(assembly.record()))
+    assembly = assembly.with_chunk(restored_chunk)
+    return _Assembled(assembly, restored_chunk.is_last and bool(assembly.record()))
 
 
 def _check_row_key(row_key: bytes) -> None:

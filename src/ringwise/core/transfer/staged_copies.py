@@ -1,4 +1,4 @@
-"""An owner's part in a large copy (V11): it stages the parts that come, and keeps the body until a step places it.
+"""An owner's part in a large copy (V11): it stages the chunks that come, and keeps the body until a step places it.
 
 Nothing of this is logged. A copy that is given up, or whose owner restarts, leaves only pages that the free list deletes (S10).
 """
@@ -25,13 +25,13 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import AmendStaged, FindStaged, StagedReply, StagePart, encode
+from ringwise.core.peers.messages import AmendStaged, FindStaged, StageChunk, StagedReply, encode
 
-KEPT_TIMEOUTS = 60  # request timeouts without a part
+KEPT_TIMEOUTS = 60  # request timeouts without a chunk
 LOOK_MS = 50  # until a copy that was placed gives up its memory
 LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with the head
 Reply = Callable[[int], None]  # gets 0, or the reason for a refusal
-NextPart: TypeAlias = StagePart | AmendStaged
+NextChunk: TypeAlias = StageChunk | AmendStaged
 
 
 @dataclass(eq=False)
@@ -42,7 +42,7 @@ class _Copy:
     name: bytes  # of its body in the bucket
     growing: Growing
     used_ms: float = 0.0
-    count: int = 0  # of the parts in the trees
+    count: int = 0  # of the chunks in the trees
     is_busy: bool = False
 
     @property
@@ -57,17 +57,17 @@ class StagedCopies(NodeProtocol):
         self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
     ) -> None:
         """`is_pending`: whether this node has accepted changes in a slot that are not settled (R12). `is_proposed`: whether
-        it may still store a change of a row key, as its holder."""
+        it may still store a change of a row key, as its leaseholder."""
         super().__init__(shared)
         self._is_pending = is_pending
         self._is_proposed = is_proposed
         self._copies: dict[bytes, _Copy] = {}  # by actor
         self._timer = self._timers.add(self._drop_ended)
 
-    def receive(self, link: Link, message: NextPart | FindStaged) -> None:
+    def receive(self, link: Link, message: NextChunk | FindStaged) -> None:
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
 
-    def answer(self, message: NextPart | FindStaged, reply: Reply) -> None:
+    def answer(self, message: NextChunk | FindStaged, reply: Reply) -> None:
         """The sender repeats a message that gets no answer."""
         if message.epoch > self._topology.epoch:
             return
@@ -81,9 +81,9 @@ class StagedCopies(NodeProtocol):
         else:
             self._take(bucket, message, reply)
 
-    # -- parts
+    # -- chunks
 
-    def _take(self, bucket: Bucket, message: NextPart, reply: Reply) -> None:
+    def _take(self, bucket: Bucket, message: NextChunk, reply: Reply) -> None:
         actor = message.actor
         if not message.number and actor not in self._copies and (start := self._start_of(bucket, message)):
             self._copies[actor] = _Copy(bucket, message.slot, message.row_key, bucket.row_key(actor), start)
@@ -96,44 +96,44 @@ class StagedCopies(NodeProtocol):
             reply(0)
         elif not copy.is_busy:
             copy.is_busy = True
-            self._store.compute(partial(_with_part, copy.growing, message), partial(self._grown, copy, message, reply))
+            self._store.compute(partial(_with_chunk, copy.growing, message), partial(self._grown, copy, message, reply))
 
-    def _start_of(self, bucket: Bucket, message: NextPart) -> Growing | None:
-        """Returns what the first part is added to, or None if this node lacks the complete earlier body."""
-        if isinstance(message, StagePart):
+    def _start_of(self, bucket: Bucket, message: NextChunk) -> Growing | None:
+        """Returns what the first chunk is added to, or None if this node lacks the complete earlier body."""
+        if isinstance(message, StageChunk):
             return Growing.empty(message.role)
         earlier = self._copies.get(message.earlier)
         if earlier is None or earlier.row_key != message.row_key:  # the bucket may have been flushed
             return None
         return earlier.growing if earlier.name in bucket.staged else None
 
-    def _grown(self, copy: _Copy, message: NextPart, reply: Reply, growing: Growing | BaseException) -> None:
+    def _grown(self, copy: _Copy, message: NextChunk, reply: Reply, growing: Growing | BaseException) -> None:
         if isinstance(growing, BaseException):
             self._fail(message, reply, growing)
             return
         copy.growing, room = growing, self._config.memtable_bytes // 2
         is_full = sum(each.memory_bytes for each in self._copies.values()) > room
         has_share = copy.memory_bytes * len(self._copies) > room
-        if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.part.is_last else is_full and has_share:
+        if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.chunk.is_last else is_full and has_share:
             self._store.stage(copy.slot, copy.row_key, growing.trees, partial(self._stored, copy, message, reply))
         else:
             self._keep(copy, message, reply)
 
-    def _stored(self, copy: _Copy, message: NextPart, reply: Reply, trees: list[Tree] | BaseException) -> None:
+    def _stored(self, copy: _Copy, message: NextChunk, reply: Reply, trees: list[Tree] | BaseException) -> None:
         if isinstance(trees, BaseException):
             self._fail(message, reply, trees)
             return
         copy.growing = copy.growing._replace(trees=trees)
         self._keep(copy, message, reply)
 
-    def _keep(self, copy: _Copy, message: NextPart, reply: Reply) -> None:
+    def _keep(self, copy: _Copy, message: NextChunk, reply: Reply) -> None:
         copy.count += 1
         copy.is_busy = False
-        if message.part.is_last:
+        if message.chunk.is_last:
             copy.bucket.staged[copy.name] = copy.growing.body()
         reply(0)
 
-    def _fail(self, message: NextPart, reply: Reply, error: BaseException) -> None:
+    def _fail(self, message: NextChunk, reply: Reply, error: BaseException) -> None:
         if isinstance(error, MISTAKES):  # the store reports its own faults
             failure_of(error, self._conditions)
         self._drop(message.actor)
@@ -191,7 +191,7 @@ class StagedCopies(NodeProtocol):
         copy.bucket.staged.pop(copy.name, None)
 
 
-def _with_part(growing: Growing, message: NextPart) -> Growing:
-    if isinstance(message, StagePart):
-        return growing.with_part(message.actor, message.part)
-    return amended(growing, message.actor, message.part)
+def _with_chunk(growing: Growing, message: NextChunk) -> Growing:
+    if isinstance(message, StageChunk):
+        return growing.with_chunk(message.actor, message.chunk)
+    return amended(growing, message.actor, message.chunk)

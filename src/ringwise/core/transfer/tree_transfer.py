@@ -20,12 +20,12 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection,
 from ringwise.core.data.collections.reconciliation import Reconciliation, is_answer
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging.long_join import (
-    Part,
+    CollectionChunk,
     after_deltas,
+    chunks_of_join,
+    chunks_of_purge,
     is_behind,
     missed_deltas,
-    parts_of_join,
-    parts_of_purge,
 )
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.jobs.job import Job
@@ -84,13 +84,13 @@ class Transfer(NodeProtocol):
         """Makes this node's record without the members that have ended by that time, and without those of replaced types."""
         state = local = self._local(None)
         if type(local) is IndexedCollection:
-            state = self._after(parts_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
+            state = self._after(chunks_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
         return self._join(state, local, None)
 
     def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Transferred:
         state = theirs
         for _ in range(JOINS_MAX):
-            state = self._after(parts_of_join(state, local), state, local)
+            state = self._after(chunks_of_join(state, local), state, local)
             if given is None and state != local:
                 state = self._within(state, LOGGED_BYTES_MAX)
             joined = local
@@ -100,9 +100,9 @@ class Transfer(NodeProtocol):
                 return Transferred(theirs, after_deltas(missed, state))
         raise RecordDamaged("it changes faster than it can be joined")
 
-    def _after(self, parts: Iterator[Part], state: bytes, local: bytes) -> bytes:
-        """Returns the state after all parts of a long change, each of which a worker applies."""
-        while (following := self._compute(partial(_next_part, parts, state))) is not None:
+    def _after(self, chunks: Iterator[CollectionChunk], state: bytes, local: bytes) -> bytes:
+        """Returns the state after all chunks of a long change, each of which a worker applies."""
+        while (following := self._compute(partial(_next_chunk, chunks, state))) is not None:
             state = following if following is local else self._within(following, self._bytes_max())
         return state
 
@@ -129,6 +129,6 @@ class Transfer(NodeProtocol):
             raise RecordDamaged(f"it cannot be staged: {error}") from error
 
 
-def _next_part(parts: Iterator[Part], result: bytes) -> bytes | None:
-    part = next(parts, None)
-    return None if part is None else part(result)
+def _next_chunk(chunks: Iterator[CollectionChunk], result: bytes) -> bytes | None:
+    chunk = next(chunks, None)
+    return None if chunk is None else chunk(result)

@@ -21,8 +21,8 @@ from ringwise.core.consensus.key_queue import AGAIN, DONE, Ending, KeyQueue
 from ringwise.core.consensus.leased_key import SECOND_READ, LeasedKey
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Proposers
-from ringwise.core.consensus.roll_call import Roll
 from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
+from ringwise.core.consensus.write_barrier import WriteBarrier
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging import versions
@@ -30,11 +30,11 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import current
+from ringwise.core.leases.acquirer import Lease
 from ringwise.core.leases.granter import EVICTED, IN_GROUP, IS_LINEARIZABLE
-from ringwise.core.leases.holder import Lease
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import WideStep
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.replication.reads.batch import Names
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.updates.routes import (
@@ -92,18 +92,18 @@ class Attempt(Struct, LeasedKey, eq=False):
         """Waits for the write barrier of the last step, if it has one, and goes on."""
         # hot path
         running = self._queue.running
-        call = running[-1].call if running else None
-        if call is not None and call.epoch != self._lease.epoch:  # It may have asked other owners.
-            call = running[-1].call = self._means.keys.roll_calls.join(self.slot, self.level, self.bucket)
-        if call is None:
+        barrier = running[-1].barrier if running else None
+        if barrier is not None and barrier.epoch != self._lease.epoch:  # It may have asked other owners.
+            barrier = running[-1].barrier = self._means.keys.write_barriers.join(self.slot, self.level, self.bucket)
+        if barrier is None:
             self._take_route()
-        elif call.is_over:
-            self._pass_barrier(call)
+        elif barrier.is_over:
+            self._pass_barrier(barrier)
         else:
-            call.waiting.append(partial(self._pass_barrier, call))
+            barrier.waiting.append(partial(self._pass_barrier, barrier))
 
-    def _pass_barrier(self, call: Roll) -> None:
-        self._lease.note_barrier(call.stamp)
+    def _pass_barrier(self, barrier: WriteBarrier) -> None:
+        self._lease.note_barrier(barrier.stamp)
         self._take_route()
 
     def _take_route(self) -> None:
@@ -113,7 +113,7 @@ class Attempt(Struct, LeasedKey, eq=False):
         queue = self._queue
         lease = self._lease
         local = means.shared.store.find(self.slot, self.row_key)
-        own = means.keys.reservations.checksum(self.row_key, local)
+        own = means.keys.granter.checksum(self.row_key, local)
         is_equal = lease.compare(own) and own not in _NO_CHECKSUM
         if not queue.running:  # They are past their deadline.
             self._end(DONE)
@@ -215,11 +215,11 @@ class Attempt(Struct, LeasedKey, eq=False):
         )
         if batch is None:
             return
-        draft = keys.draft_of(self, record, found != b"", lease)
+        working_copy = keys.working_copy_of(self, record, found != b"", lease)
         if needs_fiber(self._queue, record):
-            means.shared.fibers.start(self._run_and_write, local, draft, batch, True)
+            means.shared.fibers.start(self._run_and_write, local, working_copy, batch, True)
         else:
-            self._run_and_write(local, draft, batch, False)
+            self._run_and_write(local, working_copy, batch, False)
 
     def _ordinary_record(self, found: bytes) -> bytes | None:
         """Returns this node's record. Returns None if the attempt has to load it, or if the key is linearizable."""
@@ -231,7 +231,7 @@ class Attempt(Struct, LeasedKey, eq=False):
             return None
         return local
 
-    def _run_and_write(self, local: bytes, draft: Draft, batch: WriteBatch, is_on_fiber: bool) -> None:
+    def _run_and_write(self, local: bytes, working_copy: WorkingCopy, batch: WriteBatch, is_on_fiber: bool) -> None:
         # hot path
         means = self._means
         queue = self._queue
@@ -239,16 +239,16 @@ class Attempt(Struct, LeasedKey, eq=False):
         fiber = current() if is_on_fiber else None
         try:
             if fiber is None:
-                after = means.short_cut.run_steps(queue, draft, None)
+                after = means.short_cut.run_steps(queue, working_copy, None)
             else:
-                after = means.shared.long_steps.run(self.slot, means.short_cut.run_steps, queue, draft, fiber)
+                after = means.shared.long_steps.run(self.slot, means.short_cut.run_steps, queue, working_copy, fiber)
             if after is None or (fiber is not None and (fiber.waits or fiber.is_long)):
                 is_plain = record is local and not self.differs and self.all_answered is None
-                kept = draft if after is not None and is_plain else None
+                kept = working_copy if after is not None and is_plain else None
                 means.short_cut.give_way(queue, self.key, record, kept, is_plain, self._end)
                 return
-            if draft.evicted_stamp is not None:
-                after = means.keys.with_tombstone(draft)
+            if working_copy.evicted_stamp is not None:
+                after = means.keys.with_tombstone(working_copy)
             if after is not record:
                 means.keys.writes.batches.add(batch, self.slot, self.row_key, local, after, self, 0)
                 self._written = after[CHECKSUM]

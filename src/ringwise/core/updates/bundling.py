@@ -24,7 +24,8 @@ from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Sink
 
-CONTENDED_STEPS_MIN = 3  # that have waited together for another holder. For fewer, a receipt costs more than it saves
+# that have waited together for another leaseholder. For fewer, a receipt costs more than it saves
+CONTENDED_STEPS_MIN = 3
 SENT_FOR_MS = 500  # afterwards, this node finds out whether the key is still contended
 LONE_BUNDLES_MAX = 4  # of one command, in a row. Then the contention was only a burst
 BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each

@@ -1,6 +1,6 @@
 """Serves the queues of a node's keys: it gets the lease for the first steps, has them attempted, and answers them (R11, B5).
 
-    steps wait (consensus/key_queue.py) ─▶ the lease is granted (leases/holder.py) ─▶ one attempt (attempt.py)
+    steps wait (consensus/key_queue.py) ─▶ the lease is granted (leases/acquirer.py) ─▶ one attempt (attempt.py)
         ─▶ release, and replies ─▶ the steps that came meanwhile share the next lease, so a hot key costs few writes
 
 Steps that only read a group first try without any grant, by a read-only check (consensus/agreement.py). The lease of a grouped
@@ -33,7 +33,7 @@ from ringwise.core.errors import (
     UnknownOutcome,
     as_unknown,
 )
-from ringwise.core.leases.holder import Lease, Prepare
+from ringwise.core.leases.acquirer import Lease, Prepare
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
@@ -252,7 +252,7 @@ class Leaseholder(NodeProtocol):
     def _keep_lease(self, queue: KeyQueue) -> None:
         name = queue.row_key
         lease = queue.lease
-        self._keys.reservations.when_wanted(self._me, queue.slot, name, partial(self.give_up_lease, name))
+        self._keys.granter.when_wanted(self._me, queue.slot, name, partial(self.give_up_lease, name))
         if not lease.keeps:
             self._leases.release(lease)
             self._begin(queue)

@@ -20,7 +20,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Overloaded
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.group import Drafts, WideStep
+from ringwise.core.operations.group import WideStep, WorkingCopies
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.sink import NullSink, Sink
@@ -34,7 +34,7 @@ WAITING_MAX = 10_000  # So many steps may wait for one key or group.
 class _EmptyStep(WideStep):
     """A step that opens no key."""
 
-    def run_in(self, drafts: Drafts) -> bytes:
+    def run_in(self, working_copies: WorkingCopies) -> bytes:
         return b""
 
 
@@ -54,7 +54,7 @@ class Updates(NodeProtocol):
         self._forming = forming
         self._forwarding = forwarding
         self._terms = keys.terms
-        self._roll_calls = keys.roll_calls
+        self._write_barriers = keys.write_barriers
         self._bundling = Bundling(shared, forwarding, keys, self.run)
         self._bundled_names = self._bundling.names
         self.leaseholder = Leaseholder(shared, keys, forwarding, self._bundling, self.run, resolve)
@@ -107,8 +107,10 @@ class Updates(NodeProtocol):
             again = partial(self.run, key, step, level, sink, index, bucket, arrived_ms)
             self._loader.load(slot, row_key, again, partial(sink.failed, index))
         else:
-            call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on and not is_synced else None
-            waiting = Waiting(key, step, level, sink, index, arrived_ms, call, step.decides, level)
+            barrier = (
+                self._write_barriers.join(slot, level, bucket) if self._write_barriers.is_on and not is_synced else None
+            )
+            waiting = Waiting(key, step, level, sink, index, arrived_ms, barrier, step.decides, level)
             if is_synced:
                 self._terms.make_linearizable(waiting, bucket)
             elif (

@@ -3,7 +3,7 @@
     their node: a line for each key ── Awaiting: the ticket of the first in the line ──▶ each owner (awaited_keys.py)
     the first one tries again       ◀── Wake ── the owner has stored members, and knows no node with an earlier ticket
 
-A waiter holds no reservation, and gets no member here: it runs its command again, as any client would. So no data depend on these
+A waiter holds no lease, and gets no member here: it runs its command again, as any client would. So no data depend on these
 messages. Each second, a node sends an owner one digest of its lines. If the owner does not agree, the node tells them all again,
 which makes up for lost messages and restarts.
 

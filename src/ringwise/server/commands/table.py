@@ -61,7 +61,7 @@ from ringwise.server.commands.strings import bits, counters, hyperloglog, lcs, m
 from ringwise.server.execute import group_step
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
 from ringwise.server.execute.call import Command, CommandTable, Handler, with_subcommands
-from ringwise.server.execute.part_commands import ItemView
+from ringwise.server.execute.participant_commands import ItemView
 from ringwise.server.execute.view import DONE
 from ringwise.server.transactions import exec, multi, watch
 from ringwise.wire.replies import Value

@@ -4,7 +4,8 @@
        ▲                                 │ a group is in use, or a copy was stale
        └── lock all that it has used ◀───┘
 
-An attempt that meets a conflict, or loses a part, changes nothing and lets go of everything. Then another one begins (R20).
+An attempt that meets a conflict, or loses a participant, changes nothing and lets go of everything. Then another one begins
+(R20).
 """
 
 from __future__ import annotations
@@ -43,9 +44,9 @@ from ringwise.server.execute.across_view import AcrossView, planned
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.group_step import Discarded, Result, TooLong
 from ringwise.server.execute.lines import Lines
-from ringwise.server.execute.part_commands import NO_TASK
+from ringwise.server.execute.participant_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.publishing import AT_ONCE, StepExclusions
+from ringwise.server.execute.publishing import AT_ONCE, StepMutexes
 from ringwise.server.execute.used_groups import Diverged, Rerun, TooSlow, UsedGroups, check_limits
 from ringwise.server.execute.view import view_of
 from ringwise.server.execute.walk import matching_keys
@@ -73,8 +74,8 @@ class _Member:
         self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known
         self.to_copy = [*step.watched]  # The run needs replies about these.
         self.scripts: list[Request] = []
-        self.may_mark = not step.watched and view.bucket.rules.conditions == "agreed"
-        self.marks: set[bytes] = set()  # Its commands have conditions on these keys (V10).
+        self.may_flag = not step.watched and view.bucket.rules.conditions == "agreed"
+        self.keys_to_flag: set[bytes] = set()  # Its commands have conditions on these keys (V10).
         for line, function, keys, writes in paced_if_many(self.lines):
             for key in keys:
                 self.named[key] = None
@@ -82,8 +83,10 @@ class _Member:
                     self.written[key] = None
             if not keys:
                 self._add_wide(line)
-            if function is not None and function.may_mark and self.may_mark:
-                self.marks.update(function.marked_keys(view_of(view.node, line, view.protocol), table.keys_of(line)))
+            if function is not None and function.may_flag and self.may_flag:
+                self.keys_to_flag.update(
+                    function.flagged_keys(view_of(view.node, line, view.protocol), table.keys_of(line))
+                )
         self.task = copy(NO_TASK).of_client(view.call.client)
         self.skips_own = (tracker := view.call.client.tracker) is not None and tracker.skips_own  # It has set NOLOOP.
         self.task.lines = step.lines if step.copies else []
@@ -143,8 +146,9 @@ def run_across(view: PlanView, step: Lines) -> Result:
     size = max(len(step.lines), len(member.named))
     may_share = size <= SIZE_MAX // 4 and not (step.copies or member.skips_own)
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
-    step.has_marks = bool(member.marks)
-    terms = step.level.name, bool(member.scripts), frozenset(member.marks)  # A mark must not apply to another's write.
+    step.has_keys_to_flag = bool(member.keys_to_flag)
+    # A linearizable flag must not apply to another's write.
+    terms = step.level.name, bool(member.scripts), frozenset(member.keys_to_flag)
     kind, likeness = (terms, member.likeness) if may_share else (None, None)
     while True:
         batch = batches.enter(member, size, kind, names, likeness)
@@ -180,14 +184,14 @@ class _Transaction:
 
     def _plan_members(self) -> None:
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
-        self._exclusions = StepExclusions(self._view, map(self._view.bucket.group_of, islice(named, AT_ONCE)))
+        self._mutexes = StepMutexes(self._view, map(self._view.bucket.group_of, islice(named, AT_ONCE)))
         self._written: dict[bytes, None] = {}  # as far as that is known
         self._to_copy: list[bytes] = []
         for each in self._members:
             self._written |= each.written
             self._to_copy += each.to_copy
             self._lessons.keys |= each.named
-            self._lessons.marks |= each.marks
+            self._lessons.keys_to_flag |= each.keys_to_flag
 
     def run(self) -> None:
         """Sets the result of each member, or None if it has to run alone."""
@@ -207,7 +211,7 @@ class _Transaction:
 
     def _end(self, outcomes: Iterable[Result | Failure | None], published: list[Request]) -> None:
         self._node.transactions.batches.leave(self._batch)
-        self._exclusions.leave(published)
+        self._mutexes.leave(published)
         for listing in filter(None, self._listings.values()):
             listing.end()
         for member, outcome in zip(self._members, outcomes, strict=False):
@@ -232,9 +236,9 @@ class _Transaction:
         until_ms = inf
         level = self._members[0].step.level
         while True:
-            if self._exclusions.are_wanted:
+            if self._mutexes.are_wanted:
                 self._batch.close()
-                self._exclusions.take_wanted()
+                self._mutexes.take_wanted()
             try:
                 return self._try(node.transactions.attempt(node.bucket, level, self._lessons))
             except Failure as failure:
@@ -295,7 +299,7 @@ class _Transaction:
         return used, results
 
     def _wait_for_turn(self, attempt: Attempt) -> None:
-        """Further steps may join the batch meanwhile, unless it has exclusions. A script that lists keys may come first."""
+        """Further steps may join the batch meanwhile, unless it has mutexes. A script that lists keys may come first."""
         node = self._node
         members = len(self._members)
         until_ms = node.now.now_ms + node.config.request_timeout_ms / 2
@@ -309,7 +313,7 @@ class _Transaction:
         self._batch.close()
         if len(self._members) > members:
             self._plan_members()
-            if self._exclusions.are_wanted:
+            if self._mutexes.are_wanted:
                 raise Rerun
 
     def _learn_from(self, used: UsedGroups, failure: Failure) -> None:
@@ -351,7 +355,7 @@ class _Transaction:
         """Notes what its scripts write, for their next call."""
         view.task, written = member.task, view.used.written
         view.on_cluster_port = member.view.call.client.profile.on_cluster_port
-        view.may_mark = member.may_mark
+        view.may_flag = member.may_flag
         try:
             result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:
@@ -364,21 +368,21 @@ class _Transaction:
         return result
 
     def _check_run(self, view: AcrossView, results: list[Result]) -> None:
-        if not view.marks <= self._lessons.marks:
-            self._lessons.marks |= view.marks
+        if not view.keys_to_flag <= self._lessons.keys_to_flag:
+            self._lessons.keys_to_flag |= view.keys_to_flag
             for each in self._members:
-                each.step.has_marks |= bool(each.scripts)
+                each.step.has_keys_to_flag |= bool(each.scripts)
             raise Rerun
         if view.has_told_early_time and self._timed_runs < TIMES_MAX:
             self._timed_runs += 1
             raise Rerun
         pairs = zip(self._members, results, strict=True)
         publishes = any((each.step.messages and result.replies) or any(result.later) for each, result in pairs)
-        if publishes and not self._exclusions.take_rest(view.used.groups):
+        if publishes and not self._mutexes.take_rest(view.used.groups):
             raise Rerun
 
     def _check_replies(self, results: list[Result]) -> None:
-        """Those of other holders have just come."""
+        """Those of other leaseholders have just come."""
         for member, result in zip(self._members, results, strict=True):
             try:
                 check_limits(result.replies)

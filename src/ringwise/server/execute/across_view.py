@@ -19,10 +19,10 @@ from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.fibers import wait
 from ringwise.core.operations import strings
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Aborted, OutOfReach
 from ringwise.core.operations.large_copy import NOT_STAGED, Unstaged, place_staged
 from ringwise.core.operations.table import OPERATIONS, name_of
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.listings import Listing
@@ -35,7 +35,7 @@ from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_step import GroupView, Result, TooLong
 from ringwise.server.execute.groups import is_one_group
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, reply_to
-from ringwise.server.execute.part_commands import NO_TASK, ItemView
+from ringwise.server.execute.participant_commands import NO_TASK, ItemView
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.used_groups import Rerun, Use, UsedGroups, value_in
 from ringwise.server.execute.view import DONE, NO_RECORDS, View
@@ -78,10 +78,10 @@ class AcrossView(GroupView, kw_only=True):
     _found_before_time: set[bytes] | None = None
     on_cluster_port: bool = False  # Each script and MSETNX has to keep to one group then.
     _in_reach: set[bytes] | None = None  # Such a command may use one of these groups, or any one if there are none.
-    may_mark: bool = False
-    marks: set[bytes] = set()  # noqa: RUF012 - each is the only key of a script that has a condition (V10)
+    may_flag: bool = False
+    keys_to_flag: set[bytes] = set()  # noqa: RUF012 - each is the only key of a script that has a condition (V10)
     _only_key: bytes | None = None  # The present script has named and used no other one.
-    _marked: Sequence[bytes] = ()  # This has that key, once the script has had a condition on it.
+    _flagged: Sequence[bytes] = ()  # This has that key, once the script has had a condition on it.
 
     @staticmethod
     def of(view: PlanView, attempt: Attempt, used: UsedGroups, listing_of: Callable[[bytes], Listing]) -> AcrossView:
@@ -96,7 +96,7 @@ class AcrossView(GroupView, kw_only=True):
             _or_abort(self.used.prefetch, likely, False)
 
     def run_lines(self, lines: Sequence[Planned], watched: dict[bytes, bytes], protocol: int) -> Result:
-        """The replies of other holders are complete only when the run is prepared."""
+        """The replies of other leaseholders are complete only when the run is prepared."""
         # hot path
         result = Result(self._fingerprints(watched) if watched else {}, [], [])
         room = REPLIES_BYTES_MAX
@@ -121,20 +121,20 @@ class AcrossView(GroupView, kw_only=True):
 
     def _run_wide(self, function: Function | None, line: Request, protocol: int) -> bytes:
         """Runs a script, or a command on several groups."""
-        keys = self.table.keys_of(line) if self.may_mark and self.table.is_script(line) else ()
+        keys = self.table.keys_of(line) if self.may_flag and self.table.is_script(line) else ()
         self._only_key = keys[0] if len(keys) == 1 else None
-        self._marked = ()
+        self._flagged = ()
         reply = self.run(function, line, protocol)
         if self._only_key is not None:
-            self.marks.update(self._marked)
+            self.keys_to_flag.update(self._flagged)
         return reply
 
     def _note_call(self, function: Function, line: Request) -> None:
-        """V10: a condition in a script marks the key that the script names, unless it uses another one."""
+        """V10: a condition in a script flags the key that the script names, unless it uses another one."""
         if (keys := self.table.keys_of(line)) and {*keys} != {self._only_key}:
             self._only_key = None
-        elif function.may_mark and not self._marked:
-            self._marked = function.marked_keys(self, keys)
+        elif function.may_flag and not self._flagged:
+            self._flagged = function.flagged_keys(self, keys)
 
     def _reach_of(self, function: Function | None, line: Request) -> set[bytes] | None:
         if self.table.is_script(line) or getattr(function, "crosses", False):
@@ -237,7 +237,7 @@ class AcrossView(GroupView, kw_only=True):
         return [msgpack.decode(value_in(each)) for each in self.run_items(items, name != name_of(place_staged))]
 
     def apply(
-        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+        self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         assert not named, "another node gets the arguments by their positions"
         if name_of(operation) != name_of(place_staged):
@@ -246,7 +246,7 @@ class AcrossView(GroupView, kw_only=True):
         with suppress(CommandError):
             if is_placed := self._operate(operation, [(key, *given)])[0]:
                 return is_placed
-        self.attempt.avoid(self.attempt.holder_of(key))  # it lacks the copy
+        self.attempt.avoid(self.attempt.leaseholder_of(key))  # it lacks the copy
         raise Aborted(Busy(NOT_STAGED))
 
     def stage(self, unstaged: Unstaged) -> None:

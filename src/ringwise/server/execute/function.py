@@ -47,7 +47,7 @@ class Function:
         parser = Parser(self.body, self.prepare)
         self.parse, self.members = parser.parse, parser.members
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
-        self.may_mark = self.conditional_if is not never or self.target_conditional_if is not never
+        self.may_flag = self.conditional_if is not never or self.target_conditional_if is not never
         self.may_decide = self.conditional_if is not never or self.decides_if is not never
         self.is_ordinary = self.resolve is None and self.needs_level is None  # in a pipeline (shared_step.py)
 
@@ -82,7 +82,7 @@ class Function:
     def takes_outlines(self) -> bool:
         return False
 
-    def marked_keys(self, view: View, keys: Sequence[bytes]) -> Sequence[bytes]:
+    def flagged_keys(self, view: View, keys: Sequence[bytes]) -> Sequence[bytes]:
         """Returns those of its keys that the view's command makes linearizable if it changes them (V10)."""
         try:
             values = self.parse(view)

@@ -65,7 +65,7 @@ class _Reader(Struct, Sink, eq=False):
         return self.began_ms < life.ends_ms <= self.node.now.wall_ms
 
     def failed(self, index: int, error: Failure) -> None:
-        """An unknown outcome is that of the writes which have shared its reservation."""
+        """An unknown outcome is that of the writes which have shared its lease."""
         if is_refusal(error):
             self.sink.failed(index, error)
         elif self.may_repeat:

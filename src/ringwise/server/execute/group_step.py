@@ -13,14 +13,14 @@ from xxhash import xxh3_128_digest
 
 from ringwise.core.data.collections.large import is_large_collection
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable
+from ringwise.core.data.merging.linearizable import ONLY_LINEARIZABLE_FLAG, is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import ConditionNotChecked, Failure, OverLimit, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, NeedsSync, NoStep, OutOfReach, WideStep
+from ringwise.core.operations.group import NeedsSync, NoStep, OutOfReach, WideStep, WorkingCopies
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import PACED_AT_ONCE, pause
 from ringwise.core.transactions.orders import REPLIES_BYTES_MAX
 from ringwise.server.commands.key_events import announce, announce_misses
@@ -45,10 +45,8 @@ PARSED_LINES_MAX = 64  # before the step runs
 NO_USER = b" "  # stands for one that was removed
 ABSENT = b"-"  # begins the fingerprint of a key without a record
 # Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
-NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
-NEEDS_EXCLUSION = (
-    b"?"  # begins the outcome of a step that has done nothing, because it needs the exclusion in the next byte
-)
+NO_MUTEX, AMONG_LOCAL, AMONG_ALL = range(3)
+NEEDS_MUTEX = b"?"  # begins the outcome of a step that has done nothing, because it needs the mutex in the next byte
 
 
 class Task(Struct, array_like=True, gc=False):
@@ -61,7 +59,7 @@ class Task(Struct, array_like=True, gc=False):
     lines: list[Request]
     watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints, or all are empty
     is_optional: bool  # the lines can also run one after another
-    exclusion: int = AMONG_ALL
+    mutex: int = AMONG_ALL
     publishes: bool = False  # the node of the client has messages of its own to send with it
     scripts_may_write: bool = True  # False: no majority of the owners has answered (steps.py)
     only_reads: bool = False  # as in `Step`
@@ -108,7 +106,7 @@ class GroupView(View):
     """Of all keys of a group."""
 
     table: CommandTable
-    drafts: Drafts
+    working_copies: WorkingCopies
     later: list[Request]  # commands without keys, which run once the step is stored
     task: Task
     announcement: Announcement | None = None  # gets the key events (R13)
@@ -121,7 +119,7 @@ class GroupView(View):
 
     @property
     def sloppy(self) -> bool:
-        return self.drafts.is_sloppy
+        return self.working_copies.is_sloppy
 
     @property
     def is_by_itself(self) -> bool:
@@ -155,9 +153,11 @@ class GroupView(View):
         return self.keep(reply) if self.keep else super().long_reply(reply)
 
     def read(self, key: bytes) -> bytes:
-        record = self.drafts.draft(key).record if can_be(self, key) else b""
+        record = self.working_copies.working_copy(key).record if can_be(self, key) else b""
         return (
-            versions.with_agreed_fields(record) if self.drafts.is_linearizable and is_linearizable(record) else record
+            versions.with_agreed_fields(record)
+            if self.working_copies.is_linearizable and is_linearizable(record)
+            else record
         )
 
     def fetch(self, keys: Sequence[bytes]) -> None:
@@ -166,17 +166,19 @@ class GroupView(View):
             self.read(key)
 
     def apply(
-        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+        self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         # hot path
-        draft = self.drafts.draft(key, True)
-        before = draft.written
+        working_copy = self.working_copies.working_copy(key, True)
+        before = working_copy.written
         result = (
-            draft.apply(operation, *given, **named) if self.bucket.rules.ttl_s else operation(draft, *given, **named)
+            working_copy.apply(operation, *given, **named)
+            if self.bucket.rules.ttl_s
+            else operation(working_copy, *given, **named)
         )
-        if draft.sum is not None:
+        if working_copy.sum is not None:
             self.pending_bytes += sum(map(len, self.arguments))
-        elif (after := draft.written) is not before:
+        elif (after := working_copy.written) is not before:
             self._count_change(key, before, after, given)
         return result
 
@@ -212,10 +214,10 @@ class GroupView(View):
         """All keys that match the pattern, and perhaps others."""
         if not self.bucket.grouped:
             raise OutOfReach(self.bucket)
-        return self.drafts.keys()
+        return self.working_copies.keys()
 
     def note_time(self) -> None:
-        """A script asks for TIME. On one group, the reservation has made that later than the time of all earlier steps."""
+        """A script asks for TIME. On one group, the lease has made that later than the time of all earlier steps."""
 
     def begin_script(self) -> AbstractContextManager[None]:
         """Within the result, it may take a Lua state."""
@@ -278,20 +280,32 @@ class GroupStep(WideStep):
             parts += line[1:]
         return parts
 
-    def run_in(self, drafts: Drafts) -> bytes:
+    def run_in(self, working_copies: WorkingCopies) -> bytes:
         task = self.task
-        mark = drafts.mark()
+        savepoint = working_copies.savepoint()
         now_ms = (
-            drafts.now_ms if drafts.now_ms > task.sent_ms else task.sent_ms
+            working_copies.now_ms if working_copies.now_ms > task.sent_ms else task.sent_ms
         )  # by neither clock does a lock end early
         view = GroupView(
-            self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [], task
+            self._node,
+            [],
+            2,
+            working_copies.bucket,
+            working_copies.wall_ms,
+            now_ms,
+            NO_RECORDS,
+            self._table,
+            working_copies,
+            [],
+            task,
         )
         if self.announcement is not None:
             view.announcement = self.announcement
             self.announcement.begin()
         fingerprints = (
-            {key: fingerprint_of(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
+            {key: fingerprint_of(working_copies.working_copy(key)) for key in task.watched}
+            if task.watched
+            else task.watched
         )
         replies: list[bytes] = []
         room = REPLIES_BYTES_MAX
@@ -303,7 +317,7 @@ class GroupStep(WideStep):
                 view.keep = self._keep
         elif task.is_pipeline:
             room = PIPELINE_BYTES_MAX
-        needed = AMONG_ALL if drafts.is_linearizable else AMONG_LOCAL
+        needed = AMONG_ALL if working_copies.is_linearizable else AMONG_LOCAL
         for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
             if len(line) > ARGUMENTS_MAX:
                 pause()
@@ -316,19 +330,23 @@ class GroupStep(WideStep):
                 if len(task.lines) > 1 or task.watched or task.publishes:
                     raise Discarded(limit) from None
                 raise
-            if (view.later or task.publishes) and task.exclusion < needed:
-                drafts.undo(mark)
+            if (view.later or task.publishes) and task.mutex < needed:
+                working_copies.undo(savepoint)
                 if self.announcement is not None:
                     self.announcement.begin()
-                return NEEDS_EXCLUSION + bytes([needed])
+                return NEEDS_MUTEX + bytes([needed])
             later.append(view.later)
             room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
             if room < 0:
                 raise OutOfReach(view.bucket) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.script_has_written and not task.scripts_may_write:
-            raise ScriptNeedsMajority(drafts.bucket.label)
-        if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.is_linearizable:
-            self._ask_for_agreement(drafts, mark)
+            raise ScriptNeedsMajority(working_copies.bucket.label)
+        if (
+            view.is_conditional
+            and working_copies.bucket.rules.conditions == "agreed"
+            and not working_copies.is_linearizable
+        ):
+            self._ask_for_agreement(working_copies, savepoint)
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _keep(self, reply: Pieces) -> bytes:
@@ -337,18 +355,18 @@ class GroupStep(WideStep):
         self._ticket = ticket_for(self._node, reply)
         return self._ticket
 
-    def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
+    def _ask_for_agreement(self, working_copies: WorkingCopies, savepoint: int) -> None:
         """A condition makes its key linearizable, unless it shares a script or a transaction with other keys."""
         if self.task.is_pipeline:
             raise NoStep("each condition has to be agreed by itself")
-        used = drafts.used(mark)
+        used = working_copies.used(savepoint)
         if self.is_several or used.keys() != {self.key}:
             if self.task.is_optional and len(self.task.lines) == 1:
-                raise NeedsSync(marks=True)
-            if drafts.is_sloppy:
+                raise NeedsSync(makes_linearizable=True)
+            if working_copies.is_sloppy:
                 raise ConditionNotChecked
-        elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
-            raise NeedsSync(marks=True)
+        elif working_copies.is_sloppy or not working_copies.is_leased or used[self.key][0] is not used[self.key][1]:
+            raise NeedsSync(makes_linearizable=True)
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
@@ -360,8 +378,10 @@ def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
     return GroupStep.of(node, table, _TASK.decode(arguments[0]))
 
 
-def fingerprint_of(draft: Draft) -> bytes:
+def fingerprint_of(working_copy: WorkingCopy) -> bytes:
     """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
-    if draft.record in (b"", ONLY_MARK):
-        return ABSENT + draft.bucket.row_key(b"")
-    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), not draft.exists())))
+    if working_copy.record in (b"", ONLY_LINEARIZABLE_FLAG):
+        return ABSENT + working_copy.bucket.row_key(b"")
+    return b"+" + xxh3_128_digest(
+        msgpack.encode((versions.seen_dots(working_copy.record).lists(), not working_copy.exists()))
+    )

@@ -1,4 +1,4 @@
-"""A command on one key as a step (R11): it runs where its key is reserved, and that node makes the reply.
+"""A command on one key as a step (R11): it runs where its key is leased, and that node makes the reply.
 
 This is the usual case of a step on a group (group_step.py). It has a path of its own, because that is a seventh cheaper.
 """
@@ -14,8 +14,8 @@ from msgspec import msgpack
 from ringwise.core.data.record import encoded
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import Announcement
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.server.commands.key_events import announce
 from ringwise.server.commands.unsupported import unknown_command
 from ringwise.server.execute.call import CommandTable
@@ -37,18 +37,18 @@ _FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | N
 class KeyView(View):
     """Of one key that a step changes. `records` has other keys, which were read before."""
 
-    draft: Draft
+    working_copy: WorkingCopy
 
     def read(self, key: bytes) -> bytes:
-        return self.records[key] if key in self.records else self.draft.record  # noqa: SIM401 - `record` ends a sum
+        return self.records[key] if key in self.records else self.working_copy.record  # noqa: SIM401 - `record` ends a sum
 
     def apply(
-        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+        self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         # hot path
         if self.bucket.rules.ttl_s:
-            return self.draft.apply(operation, *given, **named)
-        return operation(self.draft, *given, **named)
+            return self.working_copy.apply(operation, *given, **named)
+        return operation(self.working_copy, *given, **named)
 
 
 def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
@@ -102,12 +102,20 @@ class KeyStep(Step):
     def parts(self) -> Sequence[bytes]:
         return self._arguments[1:]
 
-    def run(self, draft: Draft) -> bytes:
+    def run(self, working_copy: WorkingCopy) -> bytes:
         # hot path
         sent = self.sent
-        now_ms = draft.now_ms if draft.now_ms > sent.now_ms else sent.now_ms  # by neither clock does a lock end early
+        # by neither clock does a lock end early
+        now_ms = working_copy.now_ms if working_copy.now_ms > sent.now_ms else sent.now_ms
         view = KeyView(
-            sent.node, self._arguments, sent.protocol, draft.bucket, draft.wall_ms, now_ms, sent.records, draft
+            sent.node,
+            self._arguments,
+            sent.protocol,
+            working_copy.bucket,
+            working_copy.wall_ms,
+            now_ms,
+            sent.records,
+            working_copy,
         )
         if self.announcement is not None:
             self.announcement.begin()

@@ -60,8 +60,10 @@ def place_large(
     exists = view.visible(target) is not None  # before any work: it raises NeedsSync for a linearizable key
     if isinstance(view, GroupView) and not replaces:
         view.is_conditional = True
-        is_to_mark = view.task.is_optional and bucket.rules.conditions == "agreed" and not view.drafts.is_linearizable
-        if exists or is_to_mark:
+        is_to_flag = (
+            view.task.is_optional and bucket.rules.conditions == "agreed" and not view.working_copies.is_linearizable
+        )
+        if exists or is_to_flag:
             return 0  # in the second case, the step is undone, and runs again as a linearizable one
     seen = [(view.read(key)[CHECKSUM], view.visible(key) is None) for key in sources]
     find_staged = partial(node.copying.stage_in_step, view.arguments, seen, bucket, target, content())

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from ringwise.core.consistency import Level
-from ringwise.server.execute.group_step import NO_EXCLUSION, Result
+from ringwise.server.execute.group_step import NO_MUTEX, Result
 from ringwise.wire.resp import Request
 
 
@@ -23,8 +23,8 @@ class Lines(Struct, eq=False):
     crosses: bool = False  # they are known to use several groups
     copies: bool = False  # the one line may move a collection of any size across groups
     script_may_write: bool = False
-    has_marks: bool = False  # A step across groups has found that they may make keys linearizable (V10).
+    has_keys_to_flag: bool = False  # A step across groups has found that they may make keys linearizable (V10).
     watched: dict[bytes, bytes] = {}
     messages: Sequence[Request] = ()
     publish: Callable[[Result], None] = lambda _result: None  # sends these, and those of the result
-    exclusion: int = NO_EXCLUSION  # that they are known to need
+    mutex: int = NO_MUTEX  # that they are known to need

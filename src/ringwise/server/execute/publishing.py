@@ -1,8 +1,8 @@
 """Keeps the messages of a step in order with those of all other steps on its groups (R13, R17).
 
-It commits only while it has the exclusion of each group that it uses. A step on one group takes its exclusion before its group,
-so a step that has run never waits for an exclusion that another one has. It lets go of everything, waits for these
-exclusions in the order of their names, and begins again.
+It commits only while it has the mutex of each group that it uses. A step on one group takes its mutex before its group,
+so a step that has run never waits for a mutex that another one has. It lets go of everything, waits for these
+mutexes in the order of their names, and begins again.
 """
 
 from __future__ import annotations
@@ -13,27 +13,27 @@ from functools import partial
 from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.fibers import wait
 from ringwise.core.pubsub.broker import Channel
-from ringwise.core.pubsub.publishing_order import Leave, exclusion_name
+from ringwise.core.pubsub.publishing_order import Leave, mutex_name
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.group_step import AMONG_ALL, AMONG_LOCAL
 from ringwise.server.execute.plan import PlanView
 from ringwise.wire.resp import Request
 
-AT_ONCE = 64  # exclusions that it asks for, renews or ends in one turn
+AT_ONCE = 64  # mutexes that it asks for, renews or ends in one turn
 LOOK_MS = 5  # So often it looks whether a request has been queued.
 RENEWAL_SHARE = 0.25  # of a request timeout
 RENEWALS_MAX = 400  # then the command has crashed, because no attempt lasts so long
 
 
-def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
+def mutex_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
     is_local = needed == AMONG_LOCAL and level.read_scope == LOCAL and call.node.topology.spans_datacenters
     return AMONG_LOCAL if is_local else AMONG_ALL
 
 
-def exclude_publishers(view: PlanView, key: bytes, exclusion: int) -> Leave:
+def take_mutex(view: PlanView, key: bytes, mutex: int) -> Leave:
     """It waits for the earlier commands of the connection, too, whose messages and writes come first."""
     call = view.call
-    level = LOCAL_QUORUM if exclusion == AMONG_LOCAL else QUORUM
+    level = LOCAL_QUORUM if mutex == AMONG_LOCAL else QUORUM
     wait(partial(call.client.replies.after_earlier, call.batch, call.index))
     leave: Leave = wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
     return leave
@@ -43,7 +43,7 @@ def channels_of(published: Sequence[Request]) -> set[Channel]:
     return {(line[1], line[0].lower() == b"spublish") for line in published}
 
 
-class StepExclusions:
+class StepMutexes:
     """Of one step. Groups are given by their names."""
 
     def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
@@ -64,7 +64,7 @@ class StepExclusions:
             wait(partial(self._enter, [group], True))
 
     def take_rest(self, used: Collection[bytes]) -> bool:
-        """Returns whether the step has the exclusions of all groups of its run; otherwise it has to begin again."""
+        """Returns whether the step has the mutexes of all groups of its run; otherwise it has to begin again."""
         missing = sorted(group for group in used if group not in self._held)
         for at in range(0, len(missing), AT_ONCE):
             some = missing[at : at + AT_ONCE]
@@ -112,7 +112,7 @@ class StepExclusions:
                 go_on()
 
         def look() -> None:
-            if any(self._node.exclusions.is_queued(exclusion_name(group), self._bucket) for group in awaited):
+            if any(self._node.mutexes.is_queued(mutex_name(group), self._bucket) for group in awaited):
                 go_on()
             elif calls:
                 self._node.after(LOOK_MS, look)
@@ -120,13 +120,13 @@ class StepExclusions:
         if not may_queue:
             self._node.after(LOOK_MS, look)
         for group in groups:
-            self._node.exclusions.enter(exclusion_name(group), QUORUM, self._bucket, partial(entered, group))
+            self._node.mutexes.enter(mutex_name(group), QUORUM, self._bucket, partial(entered, group))
 
     def _keep(self, groups: list[bytes], term: int, renewals: int) -> None:
         def renew() -> None:
             if term == self._term and renewals:
                 for group in groups:
-                    self._node.exclusions.renew(exclusion_name(group), self._bucket)
+                    self._node.mutexes.renew(mutex_name(group), self._bucket)
                 self._keep(groups, term, renewals - 1)
 
         self._node.after(RENEWAL_SHARE * self._node.config.request_timeout_ms, renew)

@@ -2,7 +2,7 @@
 
 | shape   | its function               | runs                                                                    |
 | `@read` | reads its keys             | at the node of the client, when the records are there                   |
-| `@step` | reads and changes its key  | at an owner that has reserved the key, and returns the reply (R11)      |
+| `@step` | reads and changes its key  | at an owner that has leased the key, and returns the reply (R11)      |
 | `@plan` | waits for reads and steps  | at the node of the client: unrelated keys, very many elements, blocking |
 
 If the keys of a read or a plan are in one group, all of it is one step on that group (R12), as it is in a MULTI or a script.
@@ -182,7 +182,7 @@ class Members(NamedTuple):
 
 @dataclass(eq=False)
 class StepFunction(Function):
-    """Its key is its first argument. It runs only when that is reserved, so its parser should refuse a wrong line."""
+    """Its key is its first argument. It runs only when that is leased, so its parser should refuse a wrong line."""
 
     read_if: When | None = None  # with these arguments it changes nothing, and runs as a read
     splits: Members | None = None

@@ -1,6 +1,6 @@
 """Updates or scripts that follow each other in a pipeline, on one key or group, are one step (B5).
 
-Each would have to wait for the one before. Together they take one reservation and one write, and one message if they are
+Each would have to wait for the one before. Together they take one lease and one write, and one message if they are
 forwarded, so none can overtake another. If the step is refused, nothing of it is done, and they run one by one.
 Scripts that are known to cross groups are one step, too, whatever keys they name (R17).
 """
@@ -20,7 +20,7 @@ from ringwise.server.connection.reply_batch import lone_slot
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Call, Command, CommandTable
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Result, Task, result_of
+from ringwise.server.execute.group_step import NO_MUTEX, PACKED, GroupStep, Result, Task, result_of
 from ringwise.server.execute.groups import may_cross
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import ANSWERED, PlanView
@@ -112,7 +112,7 @@ class SharedStep(Sink):
         level = level_to_write(node, key, client.level) if self._commands[0].is_script else client.level
         for each in self._keys:
             client.note_write(node, each, level)
-        task = Task(key, len(self._keys) > 1, client.protocol, node.now.wall_ms, self._lines, {}, False, NO_EXCLUSION)
+        task = Task(key, len(self._keys) > 1, client.protocol, node.now.wall_ms, self._lines, {}, False, NO_MUTEX)
         task.is_pipeline = True
         if client.paths.is_screened:
             task.of_client(client)

@@ -4,7 +4,7 @@ Where conditions are agreed, a script that writes needs a majority of all owners
 and its commands do not tell. So each one that may write asks for a majority. Without one, it runs at the level of its client, and
 is refused if it writes.
 
-A step with messages runs in an exclusion, so that they leave in the order of the steps (R13). That a script has some is known
+A step with messages runs in a mutex, so that they leave in the order of the steps (R13). That a script has some is known
 only when it has first run; then it is undone, and runs again.
 """
 
@@ -21,8 +21,8 @@ from ringwise.server.execute.across import run_across
 from ringwise.server.execute.group_read import NOT_READ
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
-    NEEDS_EXCLUSION,
-    NO_EXCLUSION,
+    NEEDS_MUTEX,
+    NO_MUTEX,
     GroupStep,
     Result,
     Task,
@@ -30,7 +30,7 @@ from ringwise.server.execute.group_step import (
 )
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
+from ringwise.server.execute.publishing import channels_of, mutex_for, take_mutex
 from ringwise.server.node_interface import Node
 
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
@@ -90,10 +90,10 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
     messages = step.messages
     level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
     key = keys[0] if keys else b""
-    needed = AMONG_LOCAL if messages else step.exclusion
-    exclusion = NO_EXCLUSION if needed == NO_EXCLUSION else exclusion_for(call, level, needed)
+    needed = AMONG_LOCAL if messages else step.mutex
+    mutex = NO_MUTEX if needed == NO_MUTEX else mutex_for(call, level, needed)
     task = Task(
-        key, len(keys) > 1, view.protocol, view.now_ms, lines, step.watched, step.is_optional, exclusion, bool(messages)
+        key, len(keys) > 1, view.protocol, view.now_ms, lines, step.watched, step.is_optional, mutex, bool(messages)
     )
     task.scripts_may_write = scripts_may_write
     if call.client.paths.is_screened:
@@ -104,8 +104,8 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
     leave = None
     may_repeat = not writes
     while True:
-        if task.exclusion != NO_EXCLUSION and leave is None:
-            leave = exclude_publishers(view, key, task.exclusion)
+        if task.mutex != NO_MUTEX and leave is None:
+            leave = take_mutex(view, key, task.mutex)
         for each in (keys or [b""]) if writes else ():
             call.client.note_write(node, each, level)
             if node.bucket.rules.cache_ms:
@@ -121,12 +121,12 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
             if step.is_optional and _may_run_apart(node, key, level, failure):
                 return NOT_ONE
             raise (failure if writes or is_refusal(failure) else Busy(NOT_READ)) from None
-        if not outcome.startswith(NEEDS_EXCLUSION):
+        if not outcome.startswith(NEEDS_MUTEX):
             break
         if leave is not None:
             leave(())
         leave = None
-        task.exclusion = exclusion_for(call, level, outcome[1])
+        task.mutex = mutex_for(call, level, outcome[1])
     result = result_of(outcome)
     try:
         step.publish(result)

@@ -1,8 +1,8 @@
-"""Takes the items of a transaction across groups to their parts (R17), and notes which groups they use.
+"""Takes the items of a transaction across groups to their participants (R17), and notes which groups they use.
 
-    this node holds the group    the item runs at once, in the part
-    it has a copy of the keys    the item runs on that. If the group is written, its holder repeats its items later
-    otherwise                    the item runs at the holder: at once if its reply is needed, and else with the first phase
+    this node holds the group    the item runs at once, in the participant
+    it has a copy of the keys    the item runs on that. If the group is written, its leaseholder repeats its items later
+    otherwise                    the item runs at the leaseholder: at once if its reply is needed, and else with the first phase
 
 Invariant: once an item of a group has not run on the copies, no later one does.
 """
@@ -42,9 +42,9 @@ from ringwise.core.transactions.orders import (
     Item,
     Order,
 )
-from ringwise.core.transactions.part import LOADED_BYTES_MAX
+from ringwise.core.transactions.participant import LOADED_BYTES_MAX
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.part_commands import ItemView
+from ringwise.server.execute.participant_commands import ItemView
 from ringwise.server.execute.plan import PlanView
 
 GROUPS_MAX = 10_000
@@ -67,7 +67,7 @@ class Rerun(Busy):
 
 
 class Diverged(Rerun):
-    """An item has given another reply at its holder, because that reply depends on the node."""
+    """An item has given another reply at its leaseholder, because that reply depends on the node."""
 
 
 class _Unsent(Struct, gc=False):
@@ -81,7 +81,7 @@ class _Distant(Struct, eq=False):
     """A group that another node holds."""
 
     name: bytes
-    holder: NodeId
+    leaseholder: NodeId
     keys: dict[bytes, None] = {}
     unsent: list[_Unsent] = []
     is_on_copies: bool = True
@@ -111,16 +111,18 @@ class UsedGroups:
         # hot path
         attempt = self._attempt
         records = self.copies.records
-        by_holder = defaultdict[NodeId, list[bytes]](list)
+        by_leaseholder = defaultdict[NodeId, list[bytes]](list)
         for key in paced_if_many(keys):
             if key not in records:
-                by_holder[attempt.holder_of(key)].append(key)
-        if self._node.id in by_holder and (own := attempt.part_at(self._node.id)) is not None:
-            own.copies.fetch(paced_if_many(by_holder.pop(self._node.id)), LOADED_BYTES_MAX)
-        if not (by_holder and with_copies):
+                by_leaseholder[attempt.leaseholder_of(key)].append(key)
+        if self._node.id in by_leaseholder and (own := attempt.participant_at(self._node.id)) is not None:
+            own.copies.fetch(paced_if_many(by_leaseholder.pop(self._node.id)), LOADED_BYTES_MAX)
+        if not (by_leaseholder and with_copies):
             return
-        for holder, report in self._ask({holder: Order(some, [], FETCH) for holder, some in by_holder.items()}).items():
-            records.update(dict.fromkeys(by_holder[holder]))
+        for leaseholder, report in self._ask(
+            {leaseholder: Order(some, [], FETCH) for leaseholder, some in by_leaseholder.items()}
+        ).items():
+            records.update(dict.fromkeys(by_leaseholder[leaseholder]))
             for key, record in report.copies.items():
                 self._node.slices.check()
                 records[key] = indexed_if_large(record)
@@ -131,19 +133,19 @@ class UsedGroups:
         key = keys[0]
         groups = self.groups
         name = self._group_of(key)
-        holder = self._attempt.holder_of(key)
+        leaseholder = self._attempt.leaseholder_of(key)
         if writes:
             groups[name] = True
-            self._written_at[holder] = key
+            self._written_at[leaseholder] = key
             for each in keys:
                 self.written[each] = None
         elif name not in groups:
             groups[name] = False
         if len(groups) > GROUPS_MAX:
             raise OverLimit(f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it")
-        if (own := self._attempt.part_at(holder)) is not None:
+        if (own := self._attempt.participant_at(leaseholder)) is not None:
             return own.runner  # type: ignore[return-value]
-        group = self._distant.get(name) or self._distant.setdefault(name, _Distant(name, holder))
+        group = self._distant.get(name) or self._distant.setdefault(name, _Distant(name, leaseholder))
         for each in keys:
             group.keys[each] = None
         return group
@@ -187,7 +189,7 @@ class UsedGroups:
             if isinstance(place := self.place_of([key], False), ItemView):
                 found[key] = place.read(key)
             elif self._has_copies(place, [key]):
-                found[key] = self.copies.draft(key).record
+                found[key] = self.copies.working_copy(key).record
             else:
                 asked.append(key)
         replies = self.run(
@@ -199,7 +201,7 @@ class UsedGroups:
         return found
 
     def _whole(self, key: bytes, outline: bytes) -> bytes:
-        """This node makes a mirror of the collection (V4). Only the holder has one that the run has changed."""
+        """This node makes a mirror of the collection (V4). Only the leaseholder has one that the run has changed."""
         began_ms = self._node.now.now_ms
         record = self._mirror_after_changes(key)
         if record is None or context_of(record) != context_of(outline):
@@ -217,17 +219,20 @@ class UsedGroups:
         return beside_the_loop(partial(indexed_if_large, value_in(reply)))
 
     def _mirror_after_changes(self, key: bytes) -> bytes | None:
-        """Returns the mirror of an earlier run with the holder's later changes, or None. An owner has its own record instead."""
+        """Returns the mirror of an earlier run with the leaseholder's later changes, or None. An owner has its own record
+        instead."""
         node = self._node
         bucket = self._view.bucket
         slot = bucket.slot_of(key)
         if key not in self._mirrors or node.topology.stores(node.id, slot):
             return None
-        holder = self._attempt.holder_of(key)
-        record: bytes | None = wait(partial(node.catch_up.fetch, holder, slot, bucket.row_key(key), self._mirrors[key]))
+        leaseholder = self._attempt.leaseholder_of(key)
+        record: bytes | None = wait(
+            partial(node.catch_up.fetch, leaseholder, slot, bucket.row_key(key), self._mirrors[key])
+        )
         return record
 
-    # -- the holders
+    # -- the leaseholders
 
     def _ask(self, orders: Orders) -> Reports:
         if self._node.now.now_ms > self.until_ms:
@@ -239,7 +244,7 @@ class UsedGroups:
         # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):
-            order = orders[group.holder]
+            order = orders[group.leaseholder]
             key = next(iter(group.keys))
             order.keys += group.keys if is_last else (key,)
             if group.is_on_copies and not self.groups[group.name]:
@@ -250,12 +255,12 @@ class UsedGroups:
 
     def _take_replies(self, groups: Collection[_Distant], reports: Reports) -> None:
         # hot path
-        replies = {holder: iter(report.replies) for holder, report in reports.items()}
+        replies = {leaseholder: iter(report.replies) for leaseholder, report in reports.items()}
         for group in paced_if_many(groups):
             unsent = group.unsent
             group.unsent = []
             for each in unsent:
-                reply = next(replies[group.holder])
+                reply = next(replies[group.leaseholder])
                 if not each.seed:
                     each.replies[each.at] = reply
                 elif not _is_same(each.item, each.replies[each.at], reply):
@@ -273,11 +278,11 @@ class UsedGroups:
     # -- after the run
 
     def keys(self) -> dict[bytes, None]:
-        own = self._attempt.own.copies.drafts if self._attempt.own else ()
+        own = self._attempt.own.copies.working_copies if self._attempt.own else ()
         return dict.fromkeys([*own, *[key for group in self._distant.values() for key in group.keys]])
 
     def found_keys(self) -> set[bytes]:
-        """Returns those whose records the holders have fixed. This node's clock has passed that of their last steps."""
+        """Returns those whose records the leaseholders have fixed. This node's clock has passed that of their last steps."""
         return {*self.copies.records, *(self._attempt.own.copies.rows if self._attempt.own else ())}
 
     def has_existed(self, key: bytes) -> bool | None:
@@ -285,7 +290,7 @@ class UsedGroups:
         own = self._attempt.own
         group = self._distant.get(self._group_of(key))
         record = self.copies.records.get(key)
-        if own is not None and key in own.copies.drafts:
+        if own is not None and key in own.copies.working_copies:
             record = own.copies.rows[key][2]
         elif group is None or key not in group.keys:
             return None

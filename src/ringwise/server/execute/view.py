@@ -24,9 +24,9 @@ from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.fibers import Fiber, current
 from ringwise.core.operations import strings
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import OPERATIONS, step_of
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import pause
 from ringwise.server.execute.long_replies import joined, ticket_for
 from ringwise.server.execute.reply_cache import Decoder
@@ -113,7 +113,7 @@ class View(Struct, eq=False):
     # -- only in a step
 
     def apply(
-        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+        self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         """Changes a key by a function of core/operations."""
         raise AssertionError("only a step changes a key at once")
@@ -144,7 +144,7 @@ class View(Struct, eq=False):
         pause()
 
     def stage(self, unstaged: Unstaged) -> None:
-        """V11: the holder of a group lets other steps pass while it makes a large copy."""
+        """V11: the leaseholder of a group lets other steps pass while it makes a large copy."""
         raise unstaged
 
     def exclude(self, key: bytes, lasts: bool = False) -> None:

@@ -17,7 +17,7 @@ from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.fibers import current, wait
-from ringwise.core.operations.group import Drafts, NoStep, OutOfReach
+from ringwise.core.operations.group import NoStep, OutOfReach, WorkingCopies
 from ringwise.core.sink import Sink
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
@@ -26,8 +26,8 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
-    NEEDS_EXCLUSION,
-    NO_EXCLUSION,
+    NEEDS_MUTEX,
+    NO_MUTEX,
     GroupStep,
     Result,
     Task,
@@ -65,7 +65,7 @@ class ScriptFunction(Function):
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
             is_usual = is_usual and not node.scripts.has_crossed(text) and uses_only_named_keys(call.table, text)
             if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:
-                task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
+                task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_MUTEX)
                 if call.client.paths.is_screened:
                     task.of_client(call.client)
                 level = level_to_write(node, key, call.level)
@@ -120,9 +120,7 @@ def _held_back_if_long(view: PlanView, work: Callable[[], T]) -> T:
         fiber.watchers = ()
 
 
-def _as_step(
-    view: PlanView, line: Request, keys: list[bytes], crosses: bool = False, exclusion: int = NO_EXCLUSION
-) -> Value:
+def _as_step(view: PlanView, line: Request, keys: list[bytes], crosses: bool = False, mutex: int = NO_MUTEX) -> Value:
     call = view.call
     writes = not view.call.command.only_reads
     if not call.updating and (not keys or HASHTAG in keys[0]):
@@ -130,8 +128,8 @@ def _as_step(
     step = Lines(
         [line], keys, call.level, writes, may_cross=may_cross(call.client), crosses=crosses, script_may_write=writes
     )
-    step.exclusion = exclusion or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_EXCLUSION)
-    step.publish = partial(_answer, call, line, step.exclusion != NO_EXCLUSION)
+    step.mutex = mutex or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_MUTEX)
+    step.publish = partial(_answer, call, line, step.mutex != NO_MUTEX)
     run_step(view, step)
     return ANSWERED
 
@@ -144,7 +142,7 @@ class _Usual(Struct, Sink):
     level: Level
 
     def replied(self, index: int, reply: bytes) -> None:
-        if reply[0] != NEEDS_EXCLUSION[0]:
+        if reply[0] != NEEDS_MUTEX[0]:
             self.call.replied(index, reply)
         else:
             PlanView.of(self.call).start(_as_step, self.line, self.line[3:4], False, reply[1])
@@ -164,14 +162,14 @@ class _Usual(Struct, Sink):
 
 
 def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Value:
-    """The step begins here, without a reservation. If it needs a key, it begins again on the group of that one."""
+    """The step begins here, without a lease. If it needs a key, it begins again on the group of that one."""
     call = view.call
     node = view.node
     bucket = view.bucket
     task = Task(b"", False, view.protocol, view.now_ms, [line], {}, False)  # without a key, it follows no other step
     step = GroupStep.of(node, call.table, task.of_client(call.client))
     try:
-        outcome = _held_back_if_long(view, lambda: step.run_in(Drafts(bucket, view.wall_ms, view.now_ms)))
+        outcome = _held_back_if_long(view, lambda: step.run_in(WorkingCopies(bucket, view.wall_ms, view.now_ms)))
     except OutOfReach as need:
         # Its connection has kept other commands away only from the groups that it names (B1).
         key = need.key

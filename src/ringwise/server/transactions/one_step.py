@@ -28,7 +28,7 @@ from ringwise.server.execute.groups import has_majority, may_cross
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
+from ringwise.server.execute.publishing import channels_of, mutex_for, take_mutex
 from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
 from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.execute.view import View, view_of
@@ -179,7 +179,7 @@ class OneStep:
             return {}
         if not (keys or grouped or (self._may_cross and self._script_may_write)):
             return {}
-        if needs.is_conditional and not (watch and len(keys) > 1):  # Beside other keys, only across.py marks one.
+        if needs.is_conditional and not (watch and len(keys) > 1):  # Beside other keys, only across.py flags one.
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
@@ -212,7 +212,7 @@ class OneStep:
         if self._groups > 1 and not self._must_be_one:
             if self._limit or self._groups > GROUPS_MAX:
                 raise Cut("a limit")
-            if len({each.linearizable for each in self._levels.values()}) > 1:  # V10: it would mark all its keys.
+            if len({each.linearizable for each in self._levels.values()}) > 1:  # V10: it would flag all its keys.
                 raise Cut("its level")
             if self._calls_what_it_loads:
                 raise Cut("it changes scripts or functions")
@@ -253,8 +253,8 @@ class OneStep:
             result = run_step(view, step)
         except Failure as failure:
             if step.crosses and is_refusal(failure) and not self._must_be_one:
-                # V10: a mark needs each data centre. Without one, the pieces would apply all but the condition.
-                needs_each = step.has_marks and view.node.topology.spans_datacenters
+                # V10: a linearizable flag needs each data centre. Without one, the pieces would apply all but the condition.
+                needs_each = step.has_keys_to_flag and view.node.topology.spans_datacenters
                 is_sloppy = any(each.sloppy for each in self._levels.values() or [level])
                 if failure.code == QuorumNotReached.code and is_sloppy and not needs_each:
                     raise Cut("no majority") from None
@@ -272,7 +272,7 @@ class OneStep:
         call = self._call
         (line,) = self._lines.values()
         (level,) = self._levels.values()
-        leave = exclude_publishers(view, key, exclusion_for(call, level))
+        leave = take_mutex(view, key, mutex_for(call, level))
         reply = view.outcome(
             lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
         )

@@ -198,7 +198,7 @@ def _check_context(key: KeyHistory, put: Operation, version: Version) -> Iterato
 
 def _check_coordinators(key: KeyHistory, operation: Operation, written: list[Version]) -> Iterator[Violation]:
     """Checks that an operation was applied only once: of any two versions that it wrote, one must replace the other."""
-    for first, second in combinations((each for each in written if not each.is_draft), 2):
+    for first, second in combinations((each for each in written if not each.is_tentative), 2):
         if not first.saw(second.dot) and not second.saw(first.dot):
             text = f"{operation} was written as {show_dot(first.dot)} and as {show_dot(second.dot)}"
             yield key.violation("twice", text, operation)

@@ -25,7 +25,7 @@ from ringwise.core.data.collections.pages import (
     reference_to,
 )
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.long_join import is_behind, parts_of_join
+from ringwise.core.data.merging.long_join import chunks_of_join, is_behind
 
 MEMORY_BYTES_MAX = 32 * 1024 * 1024  # of changed pages
 _IN_FILE = 1 << 8 * NUMBER_BYTES - 1  # in the number of a page, beside its offset
@@ -47,7 +47,7 @@ def _changes_in(record: bytes) -> int:
 def _join(state: bytes, other: bytes) -> bytes:
     if is_behind(state, other):
         return other
-    for part in parts_of_join(state, other):
+    for part in chunks_of_join(state, other):
         state = part(state)
         if isinstance(state, IndexedCollection) and state.memory_size > MEMORY_BYTES_MAX:
             snapshot = state.rows.snapshot

@@ -25,7 +25,13 @@ from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
 from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, needs_conversion, refuses
+from ringwise.core.data.merging.linearizable import (
+    has_linearizable_flag,
+    is_linearizable,
+    is_set_aside,
+    needs_conversion,
+    refuses,
+)
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import encoded, state_of
 from ringwise.core.local.late_writes import LATE, written_row
@@ -50,7 +56,7 @@ class Unsettled(NamedTuple):
     """The writes that wait among the hints, as rows of their keys, in ascending order."""
 
     late: list[StoredRow]  # of linearizable keys (V10)
-    pending: list[StoredRow]  # the changes that the next holder of each group would finish (R12)
+    pending: list[StoredRow]  # the changes that the next leaseholder of each group would finish (R12)
 
 
 def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Iterator[tuple[int, bytes, bytes]]:
@@ -242,9 +248,9 @@ def merge_copies(
     if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))
     ordinary = [*map(conversion.ordinary_state, copies.values()), *late]
-    if any(map(has_mark, copies.values())):
+    if any(map(has_linearizable_flag, copies.values())):
         state = joined([each for each in copies.values() if not (needs_conversion(each) or is_set_aside(each))])
-        unmarked = [each for each in ordinary if each and not has_mark(each)]
+        unmarked = [each for each in ordinary if each and not has_linearizable_flag(each)]
         return reduce(with_late, sorted(unmarked, key=versions.max_stamp), state)
     owners = replicas.writers if replicas.gives_up else replicas.owners
     voters = [node for node in owners if node in present and node != replicas.filling]

@@ -166,10 +166,10 @@ def lower_oldest_table(path: Path, staging: Path) -> bool:
     edited = with_oldest_in_level_1(manifest.read_bytes())
     if edited is None:
         return False
-    draft = staging / manifest.name
-    draft.write_bytes(edited)
-    sync_path(draft)
-    draft.replace(manifest)
+    staged = staging / manifest.name
+    staged.write_bytes(edited)
+    sync_path(staged)
+    staged.replace(manifest)
     sync_path(path)
     return True
 

@@ -26,7 +26,7 @@ from ringwise.core.cluster.bucket_rules import LFU
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable
 from ringwise.core.data.record import Indexed, encoded, memory_size_of
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.storage.engine import Worker
@@ -192,7 +192,7 @@ class MemoryEngine:
         ):
             if record and row_key[:BUCKET_BYTES] in self.unlogged and not is_linearizable(record):
                 present = self._peek(slot, row_key) or b""  # the log may lack the state that a change was made from
-                bases[at], records[at] = b"", encoded(present) if has_mark(present) else b""
+                bases[at], records[at] = b"", encoded(present) if has_linearizable_flag(present) else b""
         return encode_chunk(columns.slots, columns.row_keys, bases, records)
 
     @property

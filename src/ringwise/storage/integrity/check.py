@@ -16,12 +16,12 @@ from ringwise.core.data.keys import is_page
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.backups.backup import MANIFEST, Backup, Snapshot, date_warnings, passed_over, snapshots_in
 from ringwise.storage.disk import OsDisk
+from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, LogUnreadable, StorageError, UnknownFormat
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, read_identity
 from ringwise.storage.integrity.verification import Verification, count_summaries, open_to_read
 from ringwise.storage.log.commitlog import read_log, segments_of
-from ringwise.storage.mark_file import MarkFile
 
 BACKUP_REMEDY = (
     "use another copy of the backup, or an earlier backup; or move a damaged snapshot away, and restore with --partial"
@@ -94,7 +94,7 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
     identity: Identity | None = None
     with _checking(findings, "identity", _replace("NAME")) as finding:
         identity = read_identity(disk)
-        MarkFile(disk)  # A node does not start if both of its files are damaged.
+        DiskMarkFile(disk)  # A node does not start if both of its files are damaged.
         finding.text = f"node {identity.name}, id {identity.node.hex()}"
     remedy = _replace(identity.name if identity is not None else "NAME")
 

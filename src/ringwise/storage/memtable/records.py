@@ -42,9 +42,9 @@ from ringwise.storage.engines.memory import MemoryEngine
 from ringwise.storage.memtable.cache import SHARDS, RecordCache
 from ringwise.storage.memtable.cold_reads import ColdReads
 from ringwise.storage.memtable.dropped_rows import DroppedRows
-from ringwise.storage.summaries.deaths import NO_SECOND, PARKED, DeathIndex
 from ringwise.storage.summaries.due_records import DueRecords
 from ringwise.storage.summaries.expiries import Expiries
+from ringwise.storage.summaries.expiry_index import NO_SECOND, PARKED, KeyExpiryIndex
 from ringwise.storage.summaries.listings import Listings
 from ringwise.storage.summaries.summaries import Summaries
 from ringwise.storage.walks.record_page import RecordPage
@@ -102,7 +102,7 @@ class Records:
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
         self._summaries = summaries = Summaries(
-            DeathIndex(engine, worker), DeathIndex(engine, worker, PARKED), self.layers, clock_ms
+            KeyExpiryIndex(engine, worker), KeyExpiryIndex(engine, worker, PARKED), self.layers, clock_ms
         )
         self._listings = Listings(
             summaries, engine, worker, self.layers, self._walks, lambda: self._reads.flushes, self._ingested
@@ -315,7 +315,7 @@ class Records:
         if not buckets:
             self._expiries = None
             summaries.note_expiry = None
-            summaries.deaths.kept_from = NO_SECOND
+            summaries.expiry_index.kept_from = NO_SECOND
             return
         if self._expiries is None:
             self._expiries = Expiries(summaries, self._engine, self._worker, self.peek_many)

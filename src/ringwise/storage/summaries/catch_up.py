@@ -39,7 +39,7 @@ _PLAIN = bytes([PLAIN])
 
 class _Result(NamedTuple):
     changes: dict[tuple[int, bytes], SlotSummary]  # by slot and bucket
-    deaths: list[tuple[bytes, int]]
+    expiry_entries: list[tuple[bytes, int]]
     damaged: set[int]  # slots
     paged: dict[bytes, int]  # as in `Summaries`
 
@@ -127,8 +127,8 @@ class ReplayedRows:
                     life_before = lifetime(intact)
                     terms = term(row_key, record[:CHECKSUM_BYTES]) ^ term(row_key, intact[:CHECKSUM_BYTES])
                     counted += counts.pack(row_key, record, life) - counts.pack(row_key, intact, life_before)
-                    if self._summaries.deaths.needs_entry(life, life_before.due_ms):
-                        result.deaths.append((row_key, life.look_ms))
+                    if self._summaries.expiry_index.needs_entry(life, life_before.due_ms):
+                        result.expiry_entries.append((row_key, life.look_ms))
                 leaves ^= terms << 64 * (hashed(key_of(row_key)) >> HASH_SHIFT)
                 root ^= terms
             is_hashed = not is_memory_row(prefix)
@@ -152,8 +152,8 @@ class ReplayedRows:
         summaries.paged |= result.paged
         for (slot, prefix), change in result.changes.items():
             summaries.add(slot, prefix, change)
-        for row_key, due_ms in result.deaths:
-            summaries.deaths.add(row_key, due_ms)
+        for row_key, due_ms in result.expiry_entries:
+            summaries.expiry_index.add(row_key, due_ms)
         for slot in result.damaged:
             summaries.doubt(slot)
         unfinished = {*chain(*self._jobs), *(slot for slot, _ in islice(self._left, 1))}

@@ -5,7 +5,7 @@
 
 The index keeps a dead record until it is gone, because a round of the collection may fail, and this node may be the first owner
 later. The longer a record has been dead, the less often it is looked at. An expired one that stays gets a mark (expired.py).
-While a member is away, a dead record is parked (deaths.py). One that may still be reclaimed (V12) is also tried again,
+While a member is away, a dead record is parked (expiry_index.py). One that may still be reclaimed (V12) is also tried again,
 with pauses that have no limit.
 """
 
@@ -66,14 +66,16 @@ class DueRecords:
         self._worker = worker
         self._peek = peek
         self._flushes = flushes
-        self._index = summaries.deaths  # The present question takes its entries from this one.
+        self._index = summaries.expiry_index  # The present question takes its entries from this one.
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
         """One question at a time. After an outage, the parked records and the others take turns."""
-        deaths = self._summaries.deaths
+        expiry_index = self._summaries.expiry_index
         parked = self._summaries.parked
-        deaths.is_parking = question.on_dead is not None or parked.first_ms <= question.until_ms
-        self._index = parked if self._index is deaths and self._parked_ms(question) <= question.until_ms else deaths
+        expiry_index.is_parking = question.on_dead is not None or parked.first_ms <= question.until_ms
+        self._index = (
+            parked if self._index is expiry_index and self._parked_ms(question) <= question.until_ms else expiry_index
+        )
         self._index.take(question.until_ms, question.limit, partial(self._look_up, question, then))
 
     def _parked_ms(self, question: DueQuestion) -> int:
@@ -197,7 +199,7 @@ class DueRecords:
     ) -> None:
         now_ms = question.until_ms
         pause_ms = question.pause_ms
-        deaths = self._summaries.deaths
+        expiry_index = self._summaries.expiry_index
 
         def next_look_ms(due_ms: int) -> int:
             if due_ms > now_ms:
@@ -217,8 +219,8 @@ class DueRecords:
                 again.append((each.row_key, each.due_ms))
         self._index.drop_taken()
         for row_key, due_ms in again:
-            deaths.add(row_key, next_look_ms(due_ms))
-        next_ms = min(deaths.first_ms, self._parked_ms(question))
+            expiry_index.add(row_key, next_look_ms(due_ms))
+        next_ms = min(expiry_index.first_ms, self._parked_ms(question))
         then([(each.row_key, each.checksum) for each in verdicts if each.is_accepted], looked, next_ms)
 
 

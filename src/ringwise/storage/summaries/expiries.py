@@ -1,6 +1,6 @@
 """Finds keys and fields within a second of their expiry, while key events ask for that (R13).
 
-    each second: its entries in the index of deaths, from memory and engine ─▶ their records ─▶ expired: reported
+    each second: its entries in the expiry index, from memory and engine ─▶ their records ─▶ expired: reported
                                                                                              └▶ later: into the index again
 
 Tombstone collection takes the same entries some seconds later, so this only reads them.
@@ -25,8 +25,8 @@ from ringwise.core.local.interface import ExpiredCallback
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.memtable.cold_reads import checked
-from ringwise.storage.summaries.deaths import Page
 from ringwise.storage.summaries.due_records import Peek
+from ringwise.storage.summaries.expiry_index import Page
 from ringwise.storage.summaries.summaries import SETTLE_RUN, Summaries
 
 T = TypeVar("T")
@@ -41,7 +41,7 @@ class Expiries:
 
     def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
         self._summaries = summaries
-        self._deaths = summaries.deaths
+        self._expiry_index = summaries.expiry_index
         self._engine = engine
         self._worker = worker
         self._peek = peek
@@ -55,7 +55,7 @@ class Expiries:
 
     def watch(self, buckets: frozenset[bytes]) -> None:
         if buckets - self._buckets:
-            self._deaths.kept_from = 0
+            self._expiry_index.kept_from = 0
             self._reads_past = True
         self._buckets = buckets
 
@@ -72,7 +72,7 @@ class Expiries:
         if self._second < 0 or ends_ms <= 1000 * self._second:
             self._late[row_key] = None
         else:
-            self._deaths.add(row_key, ends_ms, 1000 * self._second)
+            self._expiry_index.add(row_key, ends_ms, 1000 * self._second)
 
     @property
     def has_more(self) -> bool:
@@ -87,12 +87,12 @@ class Expiries:
             first, self._second = min(self._second + 1, until_ms // 1000), until_ms // 1000  # the clock may be set back
             first = 0 if self._reads_past else first
             self._reads_past = False
-            self._deaths.kept_from = first
-            in_memory, self._next_row = self._deaths.between(first, self._second)
+            self._expiry_index.kept_from = first
+            in_memory, self._next_row = self._expiry_index.between(first, self._second)
             self._due = [*reversed(in_memory), *self._late]
             self._late = {}
         if self._next_row is not None and len(self._due) < PAGE_KEYS:
-            self._submit(partial(self._deaths.read, self._next_row, self._second, 8 * PAGE_KEYS), self._add_page)
+            self._submit(partial(self._expiry_index.read, self._next_row, self._second, 8 * PAGE_KEYS), self._add_page)
         elif self._due:
             row_keys = [row_key for row_key in self._due[-PAGE_KEYS:] if row_key[:BUCKET_BYTES] in self._summaries.live]
             row_keys = [row_key for row_key in row_keys if row_key[:BUCKET_NUMBER_BYTES] in self._buckets]
@@ -142,7 +142,7 @@ class Expiries:
                 expired.append((last_ms, row_key, what))
             if next_ms < NEVER:
                 self._look_again(row_key, next_ms)
-        then(expired, 1000 * (self._deaths.kept_from - 1))
+        then(expired, 1000 * (self._expiry_index.kept_from - 1))
 
 
 def _expiries_of(record: bytes, until_ms: int) -> field_times.Expiries:

@@ -1,6 +1,6 @@
 """What a store remembers of the dead records that it has read, so that their collection reads each one only once (V8).
 
-    read ─▶ its remains serve both checks and the drop ─▶ gone: its last entry in the index of deaths needs no read either
+    read ─▶ its remains serve both checks and the drop ─▶ gone: its last entry in the expiry index needs no read either
 
 Invariant: once the journal of the summaries is folded, remains are those of the present record, and a row that is gone has none:
 each write strikes both out.
@@ -44,7 +44,7 @@ def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_m
 class KnownRemains:
     """Of one store. The oldest remains make room for new ones.
 
-    Rows that are gone stay until the index of deaths comes to them, and further ones are left out. The index takes the oldest
+    Rows that are gone stay until the expiry index comes to them, and further ones are left out. The index takes the oldest
     first, so to drop these would leave none that it needs.
     """
 

@@ -1,6 +1,6 @@
 """The summaries on the disk. A flush writes them behind its records, in the same atomic step (S9).
 
-    fe 'd' 000000 | second u40 | xxh3(value)     msgpack: the row keys that are due in this second (deaths.py)
+    fe 'd' 000000 | second u40 | xxh3(value)     msgpack: the row keys that are due in this second (expiry_index.py)
     fe 'p' 000000 | second u40 | xxh3(value)     the same for the parked ones
     fe 's' 000000 | bucket 6 | slot u16          root u64 | packed counts, signed | the leaves, the first one last
     fe 't' 000000                                msgpack `Head`
@@ -53,7 +53,7 @@ class FrozenSummaries:
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
         """It completes the head."""
-        self._deaths = summaries.deaths.freeze()
+        self._expiry_index = summaries.expiry_index.freeze()
         self._parked = summaries.parked.freeze()
         self._expired = summaries.expired.freeze()
         self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.needs_flush}
@@ -71,7 +71,7 @@ class FrozenSummaries:
 
     def runs(self) -> Iterator[Pairs]:
         """The rows in ascending order, in short runs. Empty runs only divide the work into steps."""
-        yield from self._deaths.runs()
+        yield from self._expiry_index.runs()
         yield from filter(None, self._parked.runs())
         for prefix, bucket in sorted(self._changed.items()):
             slots = sorted(bucket.slots)
@@ -106,7 +106,7 @@ def load(engine: Engine, summaries: Summaries) -> Head:
         for row in _rows(engine, expired.UNSIZED_KEYS):
             summaries.expired.load_unsized(*row)
         summaries.expired.latest_ms = head.marked_ms or 0
-        summaries.deaths.is_parking = summaries.parked.find_first()
+        summaries.expiry_index.is_parking = summaries.parked.find_first()
         is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
         head = Head()

@@ -29,7 +29,7 @@ PAGE_KEYS = 256  # a millisecond of the event loop
 PAGE_BYTES = 512 * 1024  # about, by the page before. Other listings wait behind it
 PAGE_SLOTS = 512
 UNREADABLE_AGAIN_MS = 60_000.0  # for an unknown slot that could not be read
-SET_BACK_MS = 60_000  # of the wall clock: the index of deaths may have entries in the future, so a pass begins
+SET_BACK_MS = 60_000  # of the wall clock: the expiry index may have entries in the future, so a pass begins
 WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not be made again after a restart
 
 
@@ -139,7 +139,7 @@ class Scrub:
         last = upto >> POSITION_BITS
         is_unknown = summaries.unknown[first]
         found = {first: summaries.scrubbed}
-        overdue_ms = 0 if summaries.deaths.is_parking else self._wall_ms
+        overdue_ms = 0 if summaries.expiry_index.is_parking else self._wall_ms
         for entry in entries:
             prefix = entry.row_key[:BUCKET_BYTES]
             of_slot = found.setdefault(entry.slot, {})
@@ -148,7 +148,7 @@ class Scrub:
             if summaries.unknown[entry.slot] or counts.unpack(entry.counts).size_bytes > heads.INLINE_BYTES_MAX:
                 self.pages_due.add((entry.slot, prefix))
             if entry.due_ms < (NEVER if summaries.unknown[entry.slot] else overdue_ms):  # it may have lost its entry
-                summaries.deaths.add(entry.row_key, entry.due_ms)
+                summaries.expiry_index.add(entry.row_key, entry.due_ms)
         self.damaged += [(entry.slot, entry.row_key) for entry in entries if entry.is_damaged]
         self._damaged_slots.update(entry.slot for entry in entries if entry.is_damaged)
         self._replace(range(first, last), found)

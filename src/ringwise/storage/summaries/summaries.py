@@ -1,8 +1,8 @@
-"""Keeps the summaries of a store true to its records: the Merkle tree (R5), the counts, and the index of deaths (S9).
+"""Keeps the summaries of a store true to its records: the Merkle tree (R5), the counts, and the expiry index (S9).
 
     put ─▶ journal: slot, row key, record before, record      four appends for a write, four extends for a frame of writes
     fold ─▶ the tree; the counts of plain values              in the background, and before anything reads the summaries
-         └▶ other rows are *unsettled* ─▶ settle ─▶ their counts and deaths
+         └▶ other rows are *unsettled* ─▶ settle ─▶ their counts and due times
 
 To tell when a counter or a hash ends takes as long as to write it. So such a row waits, and is settled once, however often it
 is written meanwhile. These further writes are *put aside* as one change, until the row is settled or somebody reads the tree.
@@ -48,8 +48,8 @@ from ringwise.core.local.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.repair.merkle_tree import ALL_LEAVES, HASH_SHIFT, MerkleTree
 from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
-from ringwise.storage.summaries.deaths import DeathIndex
 from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
+from ringwise.storage.summaries.expiry_index import KeyExpiryIndex
 from ringwise.storage.summaries.remains import KnownRemains
 
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
@@ -72,11 +72,15 @@ class Summaries:
     """The summaries of all buckets of one store."""
 
     def __init__(
-        self, deaths: DeathIndex, parked: DeathIndex, layers: Callable[[], list[Tables]], clock_ms: Callable[[], float]
+        self,
+        expiry_index: KeyExpiryIndex,
+        parked: KeyExpiryIndex,
+        layers: Callable[[], list[Tables]],
+        clock_ms: Callable[[], float],
     ) -> None:
         self.tree = MerkleTree()
         self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
-        self.deaths = deaths
+        self.expiry_index = expiry_index
         self.parked = parked
         self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
@@ -168,8 +172,8 @@ class Summaries:
             self._begin_scrubbed_slot()
         self.remains.strike_out(list(lifetimes))
         for row_key, life in lifetimes.items():
-            if self.deaths.needs_entry(life, NEVER):
-                self.deaths.add(row_key, life.look_ms)
+            if self.expiry_index.needs_entry(life, NEVER):
+                self.expiry_index.add(row_key, life.look_ms)
             if self.note_expiry is not None:
                 self.note_expiry(row_key, NEVER, life)
 
@@ -201,7 +205,7 @@ class Summaries:
 
     def flushed(self) -> None:
         """Notes that the engine has the frozen summaries."""
-        self.deaths.flushed()
+        self.expiry_index.flushed()
         self.parked.flushed()
         for bucket in self.buckets.values():
             bucket.flushed()
@@ -223,7 +227,7 @@ class Summaries:
         expired = self.expired.by_slot(prefix)
         total = counts.unpack(bucket.total if bucket else 0)
         dead = total.records - total.keys + self.expired.count_in(prefix)
-        is_set_back = self.deaths.now_ms < self.expired.latest_ms  # Marked keys may be alive again by this clock.
+        is_set_back = self.expiry_index.now_ms < self.expired.latest_ms  # Marked keys may be alive again by this clock.
         if bucket is None or dead <= max(limit, total.records // 2) or is_set_back or is_memory_row(prefix):
             return bytearray(), end, {}
         slots = self.tree.ready.translate(b"\1" + bytes(255))
@@ -414,8 +418,8 @@ class Summaries:
             self.shrunk_bytes += max(0, size - left)
         if change:
             bucket.count(bucket.open(slot), change)
-        if self.deaths.needs_entry(life, due_ms):
-            self.deaths.add(row_key, life.look_ms)
+        if self.expiry_index.needs_entry(life, due_ms):
+            self.expiry_index.add(row_key, life.look_ms)
         if self.note_expiry is not None:
             self.note_expiry(row_key, due_ms, life)
         if self.expired.count:

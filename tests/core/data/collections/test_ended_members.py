@@ -26,7 +26,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, lists, sets, sorted_sets, strings
 from ringwise.core.operations.late import with_late
-from ringwise.core.transfer.restored_parts import parts_of
+from ringwise.core.transfer.restored_chunks import chunks_of
 from ringwise.sim.small_trees import small_trees
 
 TYPES = [
@@ -47,7 +47,7 @@ TYPES = [
 
 @pytest.fixture(autouse=True)
 def tiny(monkeypatch):
-    monkeypatch.setattr(long_join, "PART_MEMBERS", 2)
+    monkeypatch.setattr(long_join, "CHUNK_MEMBERS", 2)
     monkeypatch.setattr(collection_sync, "SENT_WHOLE_MAX", 0)
     for module in (indexed_collection, collection_changes):
         monkeypatch.setattr(module, "OTHERS_MAX", 3)
@@ -85,13 +85,13 @@ def after(change, dots, record, stamp, wall_ms):
 
 def joined_in_parts(mirror, local):
     result = mirror
-    for part in long_join.parts_of_join(mirror, local):
+    for part in long_join.chunks_of_join(mirror, local):
         result = part(result)
     return result
 
 
-def put_with(draft, context):
-    draft.write(versions.Write(b"put", context=context))
+def put_with(working_copy, context):
+    working_copy.write(versions.Write(b"put", context=context))
 
 
 def copies_of(state, like):
@@ -99,7 +99,7 @@ def copies_of(state, like):
     ranges = reconciliation.Reconciliation(like)
     while not ranges.is_done:
         ranges.take(reconciliation.answer(state, reconciliation.ranges_in(ranges.question())))
-    return decode_head(encode_head(state, state.trees, None), None), assembled(parts_of(ROW, state)), ranges.mirror()
+    return decode_head(encode_head(state, state.trees, None), None), assembled(chunks_of(ROW, state)), ranges.mirror()
 
 
 def type_in(record, wall_ms):
@@ -175,4 +175,4 @@ def test_pages_are_what_bytes_are_after_any_race(seed, types):
 @pytest.mark.parametrize("nodes", [b"ab", b"ba"])
 def test_of_an_agreed_and_a_late_value_with_one_stamp_the_greater_actor_stays(nodes):
     agreed, late = (DotSource(b"%6c" % node, bytes(4)).put(b"", b"%c" % node, stamp_at(NOW_MS), 0) for node in nodes)
-    assert [each.value for each in versions.values(with_late(versions.with_mark(agreed), late))] == [b"b"]
+    assert [each.value for each in versions.values(with_late(versions.with_linearizable_flag(agreed), late))] == [b"b"]

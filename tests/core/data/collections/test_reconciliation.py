@@ -24,7 +24,7 @@ def joined(one, other):
 def test_ranges_give_the_join(kind, monkeypatch):
     for name, value in {"FEW": 1, "PARTS": 2, "RANGES_MAX": 3, "DROPPED_MAX": 3, "ANSWER_BYTES": 300}.items():
         monkeypatch.setattr(reconciliation, name, value)
-    monkeypatch.setattr(long_join, "PART_MEMBERS", 2)
+    monkeypatch.setattr(long_join, "CHUNK_MEMBERS", 2)
     rng, times, compared = Random(1), iter(range(1000, 10**6)), 0
     here, there = DotSource(b"node01", b"inc1"), DotSource(b"node02", b"inc1")
 
@@ -49,7 +49,7 @@ def test_ranges_give_the_join(kind, monkeypatch):
             state = ranges.mirror()
             assert as_bytes(state) == as_bytes(theirs)
             for mine in (local, later):
-                for part in long_join.parts_of_join(state, rng.choice((mine, indexed_if_large(as_bytes(mine))))):
+                for part in long_join.chunks_of_join(state, rng.choice((mine, indexed_if_large(as_bytes(mine))))):
                     state = part(state)
                 assert as_bytes(state) == joined(mine, theirs) == as_bytes(versions.merge(mine, theirs))
     assert compared > 40

@@ -45,7 +45,7 @@ def few_at_once(monkeypatch):
     watch(Totals, "after", lambda _totals, added, removed, _: len(added) + len(removed))
     watch(sifting, "_side", lambda *arguments: len(arguments[-1]))
     monkeypatch.setattr(slices, "PACED_AT_ONCE", FEW)
-    monkeypatch.setattr(long_join, "PART_MEMBERS", FEW)
+    monkeypatch.setattr(long_join, "CHUNK_MEMBERS", FEW)
     monkeypatch.setattr(indexed_collection, "OTHERS_MAX", FEW)
     monkeypatch.setattr(deltas, "RECENT_BYTES", 0)
     yield

@@ -9,7 +9,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection,
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import alarms, encoded
 from ringwise.core.operations import lists
-from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.server.commands.keys import dump_pages
 
 NAMES = [f"{number:01000}" for number in range(300)]
@@ -64,10 +64,12 @@ def test_explain_compares_large_copies_that_remember_no_revisions(writers, expec
     cluster.run()
     for at, node in enumerate(cluster.nodes[:2]):
         row_key = node.bucket.row_key(b"{k}a")
-        draft = Draft(node.store.records[row_key], 1, 1, DotSource(b"other%d" % at, b"run1"), node.clock, node.bucket)
+        working_copy = WorkingCopy(
+            node.store.records[row_key], 1, 1, DotSource(b"other%d" % at, b"run1"), node.clock, node.bucket
+        )
         if at < len(writers):
-            lists.list_push(draft, 1 << 30, False, True, b"more")
-        node.store.records[row_key] = indexed_if_large(encoded(draft.record))
+            lists.list_push(working_copy, 1 << 30, False, True, b"more")
+        node.store.records[row_key] = indexed_if_large(encoded(working_copy.record))
     collisions, reply = alarms["dot_collision"], cluster.ask("RW.EXPLAIN {k}a")
     compared = [owner[owner.index("compared") + 1] for owner in reply[reply.index("owners") + 1]]
     assert sorted(compared) == expected.split() and alarms["dot_collision"] == collisions

@@ -38,7 +38,7 @@ from ringwise.core.errors import CollectionTooLarge
 T = TypeVar("T")
 
 # Bytes of memory. The tests change them.
-PART_BYTES = 512 * 1024
+CHUNK_BYTES = 512 * 1024
 RUN_BYTES = 6 * 1024 * 1024
 ROWS, DERIVED = 0, 2  # in `IndexedCollection.trees`
 
@@ -100,19 +100,19 @@ class LeafShape(NamedTuple):
     hash: int
 
 
-class Part(Struct, array_like=True, frozen=True):
+class CollectionChunk(Struct, array_like=True, frozen=True):
     """The next entries of one tree. It may have none."""
 
     tree: int = ROWS
     keys: list[bytes] = []
     values: list[bytes] = []
-    totals: Totals | None = None  # in the last part
+    totals: Totals | None = None  # in the last chunk
     shapes: list[LeafShape] = []  # of the leaves that have these entries. A node of 0.8.0 sends none, and ignores them
 
     @staticmethod
-    def of(tree: int, leaves: Sequence[Leaf]) -> Part:
+    def of(tree: int, leaves: Sequence[Leaf]) -> CollectionChunk:
         shapes = [LeafShape(len(leaf.keys), leaf.memory_bytes, hash_of(leaf)) for leaf in leaves]
-        return Part(tree, *columns_in(leaves), None, shapes)
+        return CollectionChunk(tree, *columns_in(leaves), None, shapes)
 
     @property
     def is_last(self) -> bool:
@@ -131,11 +131,11 @@ class Part(Struct, array_like=True, frozen=True):
         return leaves
 
 
-Building: TypeAlias = Generator[Part | Tree, Any, None]  # for a tree, it expects the staged one
+Building: TypeAlias = Generator[CollectionChunk | Tree, Any, None]  # for a tree, it expects the staged one
 
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
-    """Yields the parts of a body, every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
+    """Yields the chunks of a body, every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
     role = content.role
     totals = Totals()
     unordered = _Sorter()
@@ -150,18 +150,18 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
             raise CollectionTooLarge(totals.size, bytes_max, KINDS[role].noun if role in KINDS else "set")
         values = list(map(pack, rows.values()))
         if content.is_in_order:
-            yield Part.of(ROWS, divided(leaf_of(list(rows), values)))
+            yield CollectionChunk.of(ROWS, divided(leaf_of(list(rows), values)))
         else:
-            yield Part()
+            yield CollectionChunk()
             yield from unordered.add(zip(rows, values, strict=True))
         if derivation is not None:
             yield from derived.add(filter(None, map(derivation.entry_of, map(name_in, rows), rows.values())))
-    yield from _parts(ROWS, unordered.merged())
+    yield from _chunks(ROWS, unordered.merged())
     if same_derived is None:
-        yield from _parts(DERIVED, derived.merged())
+        yield from _chunks(DERIVED, derived.merged())
     else:
-        yield from (Part.of(DERIVED, leaves) for leaves in leaves_in_portions(same_derived))
-    yield Part(totals=totals)
+        yield from (CollectionChunk.of(DERIVED, leaves) for leaves in leaves_in_portions(same_derived))
+    yield CollectionChunk(totals=totals)
 
 
 def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> dict[bytes, Row]:
@@ -178,12 +178,12 @@ def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> 
 
 
 def in_portions(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
-    """Yields lists of the items, each of which fills about one part."""
+    """Yields lists of the items, each of which fills about one chunk."""
     portion = []
     size = 0
     for item in items:
         portion.append(item)
-        if (size := size + bytes_of(item)) >= PART_BYTES:
+        if (size := size + bytes_of(item)) >= CHUNK_BYTES:
             yield portion
             portion = []
             size = 0
@@ -224,9 +224,9 @@ def _entries(tree: Tree) -> Iterator[Entry]:
     return chain.from_iterable(starmap(zip, tree.runs(0, tree.size)))
 
 
-def _parts(tree: int, entries: Iterable[Entry]) -> Building:
+def _chunks(tree: int, entries: Iterable[Entry]) -> Building:
     for some in in_portions(entries, entry_bytes):
-        yield Part.of(tree, divided(leaf_of([key for key, _ in some], [value for _, value in some])))
+        yield CollectionChunk.of(tree, divided(leaf_of([key for key, _ in some], [value for _, value in some])))
 
 
 class _Sorter:
@@ -256,7 +256,7 @@ class _Sorter:
 
 
 class Growing(NamedTuple):
-    """A body, as far as its parts have come."""
+    """A body, as far as its chunks have come."""
 
     role: str
     trees: Sequence[Any]  # all three of a collection
@@ -269,15 +269,15 @@ class Growing(NamedTuple):
         trees = [kind.of_sorted([], [], snapshot) for kind in (rows_class(role), Tree, indexed.derived_class(role))]
         return Growing(role, trees, Totals(), {})
 
-    def with_part(self, actor: bytes, part: Part) -> Growing:
-        """Returns the body with the entries of a part behind its own. Raises PageUnreadable."""
+    def with_chunk(self, actor: bytes, chunk: CollectionChunk) -> Growing:
+        """Returns the body with the entries of a chunk behind its own. Raises PageUnreadable."""
         trees = list(self.trees)
-        if leaves := part.leaves():
-            trees[part.tree] = trees[part.tree].extended(leaves)
-        if part.totals is None:
+        if leaves := chunk.leaves():
+            trees[chunk.tree] = trees[chunk.tree].extended(leaves)
+        if chunk.totals is None:
             return self._replace(trees=trees)
-        part.totals.note_ends(trees[DERIVED] or None)
-        return Growing(self.role, trees, part.totals, {actor: part.totals.count})
+        chunk.totals.note_ends(trees[DERIVED] or None)
+        return Growing(self.role, trees, chunk.totals, {actor: chunk.totals.count})
 
     def body(self) -> IndexedCollection:
         """Returns the state that has seen nothing but the members of the copy."""

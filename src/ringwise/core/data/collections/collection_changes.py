@@ -56,7 +56,7 @@ from ringwise.core.data.record import (
 )
 from ringwise.core.data.types.counter import is_session
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, SORTED, STREAM
-from ringwise.core.data.types.or_set import MARK, MEMBER
+from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE
 from ringwise.core.data.types.stream_rows import PENDING_SECTION
 
 _as_int = int.from_bytes
@@ -260,7 +260,7 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
                 may_derive |= each.content_type == FIELD_EXPIRY
             changed.append((name, mine, row))
             continue
-        elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:
+        elif role == MEMBER_TOMBSTONE and len(delta.names) == 1 and len(others) < OTHERS_MAX:
             name = delta.names[0]
             row = ()
             others = _joined(others, (new,), covered, removed)

@@ -25,7 +25,7 @@ from ringwise.core.data.record import (
 )
 from ringwise.core.data.types.counter import EXPIRY
 from ringwise.core.data.types.or_map import HASH
-from ringwise.core.data.types.or_set import MARK
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 SEARCHED_MAX = 32  # fields: about a page
 
@@ -52,7 +52,7 @@ def shows_type(state: IndexedCollection) -> bool:
 
 
 def _is_of_any_type(version: Sibling) -> bool:
-    return version.tombstone or version.content_type in (MARK, EXPIRY)
+    return version.tombstone or version.content_type in (MEMBER_TOMBSTONE, EXPIRY)
 
 
 def _has_absent_fields(state: IndexedCollection) -> bool:

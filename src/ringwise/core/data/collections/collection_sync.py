@@ -34,7 +34,7 @@ from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, U
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.or_map import STREAM
-from ringwise.core.data.types.or_set import MARK
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 from ringwise.core.data.types.stream_rows import ENTRIES, HEAD
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
@@ -199,8 +199,8 @@ def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
 def head_in(stub: bytes) -> bytes:
     """A record without members, which has the context and the greatest stamp of the stub's state."""
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
-    mark = Sibling(*content.last, content.stamp, 0, 0, MARK, False, b"")
-    return records.encode(records.Record(content.vector, content.cloud, [mark]))
+    tombstone = Sibling(*content.last, content.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")
+    return records.encode(records.Record(content.vector, content.cloud, [tombstone]))
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:

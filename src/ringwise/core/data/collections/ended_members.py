@@ -36,7 +36,7 @@ from ringwise.core.data.collections.totals import CONTRIBUTIONS, Totals
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, age_key
 from ringwise.core.data.types.or_map import HASH, Field, Fields, Kind, cut_of
-from ringwise.core.data.types.or_set import MARK, MEMBER, Members, deleted_below, expired_stamp
+from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE, Members, deleted_below, expired_stamp
 
 GUESSES_MAX = 16  # of the members that were written last
 
@@ -106,13 +106,14 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
         return _listed(kind, [*few, *state.others], wall_ms)
     rest = copy_of(cast("IndexedCollection", with_types(rest, [role])))
     rest.fields_ms = state.fields_ms
-    rest.others = tuple(each for each in state.others if each.content_type in (MARK, EXPIRY))
+    rest.others = tuple(each for each in state.others if each.content_type in (MEMBER_TOMBSTONE, EXPIRY))
     rest.totals = structs.replace(rest.totals)
     _raise_limits(rest.totals, max(ended.deleted, ended.expired), ended.cut)
     members = (Fields if kind else Members).of_rows(rest, wall_ms)
     assert members is not None
     members.obsolete = [*members.obsolete, *few, *(each for each in state.others if each not in rest.others)]
-    members.marks = [each for each in members.marks if each not in replaced_types(state).values()]  # they must stay
+    # they must stay
+    members.tombstones = [each for each in members.tombstones if each not in replaced_types(state).values()]
     members.cut = ended.cut if kind else 0
     return members
 
@@ -165,7 +166,7 @@ def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int
     Unless a likely member has such a version, it reads all pages of the body, once.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
-    stamps += [each.stamp for each in state.others if each.content_type not in (MARK, EXPIRY)]
+    stamps += [each.stamp for each in state.others if each.content_type not in (MEMBER_TOMBSTONE, EXPIRY)]
     if body.totals.stamp > max(stamps):
         likely = _newest_in(state, body, _likely_newest(state, body), max(stamps), wall_ms)
         if likely.is_enough:

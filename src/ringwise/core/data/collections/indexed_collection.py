@@ -5,7 +5,7 @@ A record of 4 KiB or more with members or fields is kept as an `IndexedCollectio
 it changes. Whoever holds the state before still sees that, in any thread. The log and the other owners get only the delta:
 
     SADD k m   state ──▶ state'   delta: dot 7, m          the hash of the new version is added to the checksum (record.py)
-    SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the mark of the removal
+    SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the member tombstone
 
 If a change arrives before one that it covers, the earlier one is *missing* until it comes, too (core/data/causal_context.py).
 
@@ -61,12 +61,13 @@ from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.data.types import or_map as maps
 from ringwise.core.data.types.counter import EXPIRY
 from ringwise.core.data.types.or_map import Field, Kind
-from ringwise.core.data.types.or_set import MARK, MEMBER
+from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE
 
 INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
 INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
 SORTED_SHARE = 4  # the store indexes sorted sets from this part of that size on, since each range needs their order
-OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values that were written at the same time
+# versions that belong to no member: member tombstones, registers, values that were written at the same time
+OTHERS_MAX = 64
 ROLE_CHARS = 2  # of the content type of a member or an entry; contributions and removals have a third (core/data/types/or_map.py)
 TREES = 3  # of one type: its rows, its removed fields, and its derived tree
 STATE_BYTES = 1500  # of memory for a collection without members
@@ -134,7 +135,7 @@ class IndexedCollection(Indexed):
         """Whether the key has nothing but this collection."""
         # hot path
         for each in self.others:
-            if each.content_type != MARK and each.content_type != EXPIRY:
+            if each.content_type != MEMBER_TOMBSTONE and each.content_type != EXPIRY:
                 return False
         return not self.bodies
 

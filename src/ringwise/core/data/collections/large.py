@@ -12,7 +12,7 @@ from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import as_indexed, new_body, type_of
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.merging.linearizable import MARK_DOT, has_mark
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_DOT, has_linearizable_flag
 from ringwise.core.data.record import encoded, unpack
 
 
@@ -41,7 +41,7 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
     """What a state with this context has to merge to include the record; None if its revisions do not reach back so far."""
-    marks = [MARK_DOT] * has_mark(record)  # no context has it (V10)
+    marks = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
     state = as_indexed(record)
     seen = Progress.of(Context([*marks, *context.vector], context.cloud))
     if state is None or is_inline(state):

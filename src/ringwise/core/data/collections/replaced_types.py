@@ -1,9 +1,10 @@
 """A write that adds a member replaces the hidden types of its key (V9). If that takes too long, it leaves it to a purge (S10).
 
 If both the shown and a hidden collection are large, neither a delta nor the new state is small. The write then keeps the hidden
-members, and adds an empty mark whose flags name their type. The collector finds the mark (V8).
+members, and adds an empty member tombstone whose flags name their type. The collector finds the member tombstone (V8).
 
-Invariant: the mark is a part of the write, so a refused write causes no purge. To all other code, it is a mark like any other.
+Invariant: the member tombstone is a part of the write, so a refused write causes no purge. To all other code, it is a member
+tombstone like any other.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.collections.sifting import needs_purge
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.types.or_set import MARK
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 
 def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
@@ -25,19 +26,22 @@ def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
 
 
 def flags_for(content_type: str) -> int:
-    """Of the mark. Those of other marks are 0, 1 or a stamp."""
+    """Of the member tombstone. Those of other member tombstones are 0, 1 or a stamp."""
     return int.from_bytes(content_type.encode())
 
 
 def replaced_types(record: bytes) -> dict[str, Sibling]:
-    """The content types that wait for a purge, each with its mark. A later write of such a type makes its mark void."""
+    """The content types that wait for a purge, each with its member tombstone. A later write of such a type makes its member
+    tombstone void."""
     if type(record) is not IndexedCollection:
         return {}
     return {
         body.content_type: each
         for body in record.bodies
         for each in record.others
-        if each.content_type == MARK and each.flags == flags_for(body.content_type) and each.stamp > body.totals.stamp
+        if each.content_type == MEMBER_TOMBSTONE
+        and each.flags == flags_for(body.content_type)
+        and each.stamp > body.totals.stamp
     }
 
 

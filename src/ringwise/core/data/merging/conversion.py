@@ -1,7 +1,7 @@
 """The gate to the registers of release 0.4.0: all that protocols ask about a key that still needs its conversion (R7).
 
 Such a record can come from an old data directory or backup, and from there in any frame that carries records. It stays until an
-agreed step converts it (core/operations/marking.py). No node can do that alone, because the owners may have accepted
+agreed step converts it (core/operations/linearizable_flag.py). No node can do that alone, because the owners may have accepted
 different states.
 
 Invariants
@@ -17,7 +17,7 @@ from functools import reduce
 
 from ringwise.core.data.ballots import NO_BALLOT, stamp_of
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, is_set_aside, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside, needs_conversion
 from ringwise.core.data.merging.register import (
     Register,
     decode,
@@ -118,7 +118,7 @@ def is_past_change(record: bytes, row: bytes) -> bool:
 
 def is_refused(theirs: bytes, merged: bytes) -> bool:
     """Returns whether a merge has refused the later state of another owner. Then only a step can make the owners equal."""
-    return not has_mark(merged) and decode(merged).accepted < decode(theirs).accepted
+    return not has_linearizable_flag(merged) and decode(merged).accepted < decode(theirs).accepted
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:

@@ -49,7 +49,7 @@ from ringwise.core.data.record import (
     Record,
     Sibling,
 )
-from ringwise.core.data.types.or_set import MARK
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 from ringwise.core.hybrid_clock import stamp_above
 
 _COUNTER_END = COUNTER_MAX.to_bytes(4, "big")
@@ -345,7 +345,7 @@ class DotSource:
         rest = without_bulks(old, [each for each in bulks if each.sieve != EVERY_MEMBER] if kept else bulks)
         after = self.replace(rest, new, single, stamp_above(old.totals.stamp, stamp), flags, expiry_ms, tombstone)
         for role in sorted(kept - replaced_types(after).keys()):
-            after = self.replace(after, [(MARK, b"")], (), stamp, flags_for(role))
+            after = self.replace(after, [(MEMBER_TOMBSTONE, b"")], (), stamp, flags_for(role))
         if isinstance(after, IndexedCollection) and rest is not old:
             after.revisions = Revisions()  # the delta has only a part of this change
         return after

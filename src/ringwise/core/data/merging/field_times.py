@@ -14,7 +14,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.types.or_map import HASH
-from ringwise.core.data.types.or_set import MARK, agreed_time, mark_value
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, agreed_time, tombstone_value
 from ringwise.core.slices import paced
 
 
@@ -76,6 +76,7 @@ def needs_agreement(state: bytes, certain_ms: int) -> bool:
 
 
 def with_agreed_time(state: bytes, certain_ms: int, dots: DotSource) -> bytes:
-    """One mark has the time, however many fields expire. It is no write of a client, so its stamp is just above the others."""
-    marks = [each for each in versions.living_versions(state) if each.content_type == MARK]
-    return dots.replace(state, [(MARK, mark_value(marks, agreed_ms=certain_ms))], marks, 0)
+    """One member tombstone has the time, however many fields expire. It is no write of a client, so its stamp is just above
+    the others."""
+    tombstones = [each for each in versions.living_versions(state) if each.content_type == MEMBER_TOMBSTONE]
+    return dots.replace(state, [(MEMBER_TOMBSTONE, tombstone_value(tombstones, agreed_ms=certain_ms))], tombstones, 0)

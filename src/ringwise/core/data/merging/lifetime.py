@@ -17,7 +17,14 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
 from ringwise.core.data.types import or_map as maps
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
-from ringwise.core.data.types.or_set import MARK, Members, cut_of_mark, deleted_below, expired_stamp, is_overruled
+from ringwise.core.data.types.or_set import (
+    MEMBER_TOMBSTONE,
+    Members,
+    cut_of_tombstone,
+    deleted_below,
+    expired_stamp,
+    is_overruled,
+)
 from ringwise.core.hybrid_clock import wall_of
 
 NEVER = 1 << 64  # behind every expiry
@@ -144,8 +151,10 @@ def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
 def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
     """None unless it shows at once that it has members: they are later than any DEL, and no removal meets a later change."""
     entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
-    marks = [each for each in siblings if each.content_type == MARK] if MARK in roles else []
-    deleted = deleted_below(marks) if marks else 0
+    tombstones = (
+        [each for each in siblings if each.content_type == MEMBER_TOMBSTONE] if MEMBER_TOMBSTONE in roles else []
+    )
+    deleted = deleted_below(tombstones) if tombstones else 0
     if entry is None or (deleted and any(each.stamp < deleted for each in siblings)):
         return None
     kind = maps.KINDS.get(entry)
@@ -160,7 +169,7 @@ def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifeti
             return None
     if entry not in roles:  # only increments from zero, as in a leaderboard
         added = next((each for each in siblings if kind and each.content_type == kind.contribution), None)
-        if added is None or any(map(cut_of_mark, marks)) or cut_in(maps.unpack_field(added.value)[1]) is None:
+        if added is None or any(map(cut_of_tombstone, tombstones)) or cut_in(maps.unpack_field(added.value)[1]) is None:
             return None
     found = _of_collection(siblings, max([each.stamp for each in siblings]))
     return found._replace(due_ms=0) if found and has_removed else found

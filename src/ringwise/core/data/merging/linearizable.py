@@ -1,4 +1,4 @@
-"""The *linearizable mark* of a record (V10): one dot in its context, which no version has.
+"""The *linearizable flag* of a record (V10): one dot in its context, which no version has.
 
 So it travels in every state, delta and stub, and no write or merge removes it. Only a step that the owners have agreed on adds
 it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (conversion.py) counts as linearizable, too.
@@ -23,15 +23,16 @@ from ringwise.core.data.record import (
     Record,
 )
 
-MARK_ACTOR = bytes(6) + b"linearized"  # no node has this id, and it is the first actor of every version vector
-MARK_DOT: Dot = MARK_ACTOR, 1
-ONLY_MARK = records.encode(Record([MARK_DOT], [], []))  # what collection leaves of a tombstone for one round
+LINEARIZABLE_ACTOR = bytes(6) + b"linearized"  # no node has this id, and it is the first actor of every version vector
+LINEARIZABLE_DOT: Dot = LINEARIZABLE_ACTOR, 1
+# what collection leaves of a tombstone for one round
+ONLY_LINEARIZABLE_FLAG = records.encode(Record([LINEARIZABLE_DOT], [], []))
 
 # In msgpack, the first actor stands behind the heads of the state, the vector, the dot and the bytes.
-_ENCODED = b"\x92\xc4\x10" + MARK_ACTOR
+_ENCODED = b"\x92\xc4\x10" + LINEARIZABLE_ACTOR
 _LONG_ARRAY = 0xDC
 _VECTOR_AT = COUNT_AT + 1
-_ACTOR_AT = _VECTOR_AT + 4  # the mark begins with a zero, which is quicker to see
+_ACTOR_AT = _VECTOR_AT + 4  # the linearizable flag begins with a zero, which is quicker to see
 _FORM = slice(FORM_AT, COUNT_AT)
 _REGISTER = bytes([REGISTER])
 
@@ -47,22 +48,22 @@ def is_linearizable(record: bytes) -> bool:
             return record.startswith(_ENCODED, _VECTOR_AT + 3)
         return len(record) > _ACTOR_AT and not record[_ACTOR_AT] and record.startswith(_ENCODED, _VECTOR_AT + 1)
     if form == PLAIN:
-        return record[COUNT_AT] > 1 and record.startswith(MARK_ACTOR, OTHERS_AT)
+        return record[COUNT_AT] > 1 and record.startswith(LINEARIZABLE_ACTOR, OTHERS_AT)
     if type(record) is IndexedCollection:
-        return MARK_ACTOR in record.progress.vector
+        return LINEARIZABLE_ACTOR in record.progress.vector
     if form == ROWS:
         return record.startswith(_ENCODED, ROWS_BODY_AT + (4 if record[ROWS_BODY_AT + 1] == _LONG_ARRAY else 2))
     if form == PAGED:
         return is_linearizable(records.head_of(record))
-    return MARK_DOT in records.unpack(record).vector[:1] if form == EXCERPT else form == REGISTER
+    return LINEARIZABLE_DOT in records.unpack(record).vector[:1] if form == EXCERPT else form == REGISTER
 
 
-def has_mark(record: bytes) -> bool:
+def has_linearizable_flag(record: bytes) -> bool:
     return is_linearizable(record) and record[FORM_AT] != REGISTER
 
 
 def needs_conversion(record: bytes) -> bool:
-    """Returns whether the key is linearizable, but has no mark yet: its record is a register.
+    """Returns whether the key is linearizable, but has no linearizable flag yet: its record is a register.
 
     A node always merges such a record, since the promise in it is another owner's. Only an agreed step may change its state.
     """
@@ -70,7 +71,7 @@ def needs_conversion(record: bytes) -> bool:
 
 
 def is_set_aside(record: bytes) -> bool:
-    """Whether it is an ordinary state that does not merge with a marked one, and becomes a late write (local/late_writes.py).
+    """Whether it is an ordinary state that does not merge with a flagged one, and becomes a late write (local/late_writes.py).
     A large collection does merge: it is never copied, and only its changes travel."""
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False

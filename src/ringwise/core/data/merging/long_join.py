@@ -1,12 +1,12 @@
-"""The join of a node's record and the mirror of another owner's, in parts that each change only some pages (V4).
+"""The join of a node's record and the mirror of another owner's, in chunks that each change only some pages (V4).
 
-    two collections that live on       the parts join the members that differ
-    one, and anything else             the parts take away the members that the other record has ended, unless nearly all or
-                                       nearly none have (sifting.py). The last part joins the rest
+    two collections that live on       the chunks join the members that differ
+    one, and anything else             the chunks take away the members that the other record has ended, unless nearly all or
+                                       nearly none have (sifting.py). The last chunk joins the rest
 
-A *purge* takes away the members that have ended by their stamps, in the same kind of parts, or those of a hidden type.
+A *purge* takes away the members that have ended by their stamps, in the same kind of chunks, or those of a hidden type.
 
-No other code can see the result, so the caller may stage it between two parts. Its context means nothing until the last part:
+No other code can see the result, so the caller may stage it between two chunks. Its context means nothing until the last chunk:
 none could describe half a join.
 """
 
@@ -37,15 +37,15 @@ from ringwise.core.data.collections.sifting import (
     sift,
 )
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_mark, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, needs_conversion
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, Dot, Sibling
-from ringwise.core.data.types.or_set import MARK, expired_stamp, mark_of
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp, tombstone_of
 
-PART_MEMBERS = 64  # each may change three pages
-PART_DELTAS = 32
+CHUNK_MEMBERS = 64  # each may change three pages
+CHUNK_DELTAS = 32
 
-Part: TypeAlias = Callable[[bytes], bytes]  # gets the result so far, and returns the next one
+CollectionChunk: TypeAlias = Callable[[bytes], bytes]  # gets the result so far, and returns the next one
 
 
 def is_behind(mirror: bytes, local: bytes) -> bool:
@@ -65,7 +65,9 @@ def may_be_long(local: bytes, record: bytes) -> bool:
 
 def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
     """V10: not if only one of them is linearizable, because their merge may set the other one aside."""
-    if not (is_worth_ranges(state) and is_state(record)) or has_mark(record) != has_mark(state):
+    if not (is_worth_ranges(state) and is_state(record)) or has_linearizable_flag(record) != has_linearizable_flag(
+        state
+    ):
         return False
     theirs = indexed.progress if (indexed := as_indexed(record)) else Progress.of(versions.seen_dots(record))
     return not state.progress.includes(theirs)
@@ -86,18 +88,18 @@ def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
     return [] if mirror.progress.includes(local.progress) else None
 
 
-def parts_of_join(mirror: bytes, local: bytes) -> Iterator[Part]:
-    """Both the iterator and its parts read pages."""
+def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
+    """Both the iterator and its chunks read pages."""
     if (missed := missed_deltas(mirror, local)) is not None:
-        for at in range(0, len(missed), PART_DELTAS):
-            yield partial(after_deltas, missed[at : at + PART_DELTAS])
+        for at in range(0, len(missed), CHUNK_DELTAS):
+            yield partial(after_deltas, missed[at : at + CHUNK_DELTAS])
     elif type(mirror) is IndexedCollection and type(local) is IndexedCollection and _are_alike(mirror, local):
         rows = differing_rows(mirror, local)
-        while some := list(islice(rows, PART_MEMBERS)):
+        while some := list(islice(rows, CHUNK_MEMBERS)):
             yield partial(_joined, mirror, local, [list(chain(*side)) for side in zip(*some, strict=True)], False)
         yield partial(_joined, mirror, local, [list(mirror.others), list(local.others)], True)
     else:
-        yield from _parts_by_sifting(mirror, local)
+        yield from _chunks_by_sifting(mirror, local)
 
 
 def _are_alike(one: IndexedCollection, other: IndexedCollection) -> bool:
@@ -113,18 +115,18 @@ def _outlives(state: IndexedCollection, other: IndexedCollection) -> bool:
     return is_worth_ranges(state) and (large_sides(state, seen) is not None or not sift(state, seen).are_left)
 
 
-def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
+def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
     for state, other in (mirror, local), (local, mirror):
         if type(state) is not IndexedCollection or not _may_end_members(other, state):
             continue
         if sides := large_sides(state, seen := Seen.by(versions.seen_dots(other))):
-            yield from _parts_without(state, partial(_is_replaced, seen, _dots_to_keep(other)), sides)
+            yield from _chunks_without(state, partial(_is_replaced, seen, _dots_to_keep(other)), sides)
             yield partial(versions.merge, other)
             return
     yield partial(versions.merge, local)
 
 
-def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[Part]:
+def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[CollectionChunk]:
     """Yields nothing if there is no need. The purge has a dot of its own, so other owners see that they lack it.
 
     `wall_ms` is 0 unless the state has the changes of all owners. Then only what a DEL has ended goes.
@@ -133,16 +135,21 @@ def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iter
     head = StateHead.of(state)
     head = structs.replace(head, vector=sorted([*head.vector, (actor, 1)]))
     if sides := sides_beyond_memory(state, ended):
-        # An owner that learns first that an expiry has gone must not show its members again. So the mark deletes them.
+        # An owner that learns first that an expiry has gone must not show its members again. So the member tombstone deletes
+        # them.
         ended = Ended(max(ended.deleted, ended.expired), 0, ended.cut)
-        mark = Sibling(actor, 1, state.totals.stamp, 0, 0, MARK, False, mark_of(ended.cut, ended.deleted))
+        tombstone = Sibling(
+            actor, 1, state.totals.stamp, 0, 0, MEMBER_TOMBSTONE, False, tombstone_of(ended.cut, ended.deleted)
+        )
         passed = {each for each in state.others if expired_stamp([each], wall_ms)}
-        yield from _parts_without(state, ended.takes, sides)
-        yield partial(_changed, [mark], passed, head)
+        yield from _chunks_without(state, ended.takes, sides)
+        yield partial(_changed, [tombstone], passed, head)
         yield partial(_as_purged, ended)
     elif wall_ms and (hidden := replaced_types(state)) and _hides(state, hidden, wall_ms):
         yield partial(_instead, with_types(state, state.by_type.keys() - hidden))
-        yield partial(_changed, [Sibling(actor, 1, state.totals.stamp, 0, 0, MARK, False, b"")], set(), head)
+        yield partial(
+            _changed, [Sibling(actor, 1, state.totals.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")], set(), head
+        )
 
 
 def _hides(state: IndexedCollection, roles: Container[str], wall_ms: int) -> bool:
@@ -157,20 +164,22 @@ def _as_purged(ended: Ended, result: bytes) -> bytes:
     return result
 
 
-def _parts_without(state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides) -> Iterator[Part]:
-    """The parts remove the members that are gone. If fewer members are left, they copy those into new trees instead."""
+def _chunks_without(
+    state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides
+) -> Iterator[CollectionChunk]:
+    """The chunks remove the members that are gone. If fewer members are left, they copy those into new trees instead."""
     head = StateHead.of(state)
     if sides.fewer_are_left:
         left = filterfalse(is_gone, all_versions(state))
         unseen = StateHead([], [], [], state.world, state.partial)
         yield partial(_instead, b"")
-        while some := list(islice(left, PART_MEMBERS)):
+        while some := list(islice(left, CHUNK_MEMBERS)):
             yield partial(_changed, some, set(), unseen)
         yield partial(_changed, list(state.others), set(), head)
     else:
         gone = filter(is_gone, all_versions(state))
         yield partial(_instead, state)
-        while some := list(islice(gone, PART_MEMBERS)):
+        while some := list(islice(gone, CHUNK_MEMBERS)):
             yield partial(_changed, [], set(some), head)
 
 
@@ -202,7 +211,7 @@ def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
 def _joined(
     mirror: IndexedCollection, local: IndexedCollection, both: Sequence[list[Sibling]], is_last: bool, result: bytes
 ) -> bytes:
-    """`both`: the versions of the mirror and of the record that this part joins."""
+    """`both`: the versions of the mirror and of the record that this chunk joins."""
     joined = versions.merge_states(mirror.with_siblings(both[0]), local.with_siblings(both[1]))
     before = set(both[0])
     head = StateHead.of(mirror)

@@ -112,7 +112,8 @@ def votes_needed(owners: int) -> int:
 def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], bytes], is_copy: bool) -> bytes:
     """Returns the record with the state that was accepted last. If none was accepted, it merges the ordinary states.
 
-    Neither record has the mark. `is_copy`: the local one is that of a new owner, and the other one that of an earlier owner.
+    Neither record has the linearizable flag. `is_copy`: the local one is that of a new owner, and the other one that of an
+    earlier owner.
     """
     mine = decode(local)
     theirs = decode(other)

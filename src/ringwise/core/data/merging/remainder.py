@@ -1,8 +1,8 @@
 """The *remainder* of an expired record is that record without the bytes of its values and members (V12).
 
     SET k <12 KB> EX 2             a tombstone with the same expiry, just above the stamp of the value
-    HSET k f <12 KB>, EXPIRE k 2   the expiry, and a mark as the removal of all fields leaves it
-    HSETEX k EX 2 … f <12 KB>      the name and the expiry of the field, and such a mark
+    HSET k f <12 KB>, EXPIRE k 2   the expiry, and a member tombstone as the removal of all fields leaves it
+    HSETEX k EX 2 … f <12 KB>      the name and the expiry of the field, and such a member tombstone
 
 It is the result of an ordinary write, so it replaces the whole record wherever the two meet.
 
@@ -24,7 +24,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling, is_row
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, expiry_of, is_value, newest_of
 from ringwise.core.data.types.or_map import HASH, Fields
-from ringwise.core.data.types.or_set import MARK, expired_stamp
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp
 
 
 class DeadState(Struct, frozen=True):
@@ -77,12 +77,12 @@ class DeadState(Struct, frozen=True):
             record = dots.write_each(record, [("", b"")], context, 0, 0, expiry_ms, tombstone=True, derived=True)
         if self.loses_members or len(values) < len(content):
             context = Context([], [each.dot for each in content], self.last_stamp)
-            record = dots.write_each(record, [(MARK, b"")], context, 0, derived=True)
+            record = dots.write_each(record, [(MEMBER_TOMBSTONE, b"")], context, 0, derived=True)
         return record
 
 
 def _is_content(version: Sibling) -> bool:
-    return not (version.tombstone or is_row(version)) and version.content_type not in (EXPIRY, MARK)
+    return not (version.tombstone or is_row(version)) and version.content_type not in (EXPIRY, MEMBER_TOMBSTONE)
 
 
 def _without_expired_entries(rows: list[Sibling], wall_ms: int) -> list[Sibling]:

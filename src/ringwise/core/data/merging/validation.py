@@ -95,7 +95,7 @@ def _is_valid(version: Sibling) -> bool:
     value = version.value
     if counter.is_value(version) or role in _WITH_ANY_VALUE:
         return True
-    if role == or_set.MARK:
+    if role == or_set.MEMBER_TOMBSTONE:
         return len(value) <= _CUT_BYTES or len(value) in (2 * _CUT_BYTES, 3 * _CUT_BYTES)
     if role == hyperloglog.ESTIMATE:
         return hyperloglog.is_valid(value)

@@ -47,10 +47,10 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection,
 from ringwise.core.data.collections.page_faults import Unpurged
 from ringwise.core.data.merging import register
 from ringwise.core.data.merging.linearizable import (
-    MARK_ACTOR,
-    MARK_DOT,
-    ONLY_MARK,
-    has_mark,
+    LINEARIZABLE_ACTOR,
+    LINEARIZABLE_DOT,
+    ONLY_LINEARIZABLE_FLAG,
+    has_linearizable_flag,
     is_set_aside,
     needs_conversion,
 )
@@ -153,10 +153,10 @@ def merge(a: bytes, b: bytes) -> bytes:
         return _merge_registers(a, b)
     elif b[FORM_AT] == SUPPLEMENT:
         return merge_supplement(a, b)
-    if (is_marked := has_mark(a)) != has_mark(b):
-        marked, other = (a, b) if is_marked else (b, a)
-        if marked[FORM_AT] != EXCERPT and is_set_aside(other):
-            return other if marked == ONLY_MARK else marked
+    if (is_flagged := has_linearizable_flag(a)) != has_linearizable_flag(b):
+        flagged, other = (a, b) if is_flagged else (b, a)
+        if flagged[FORM_AT] != EXCERPT and is_set_aside(other):
+            return other if flagged == ONLY_LINEARIZABLE_FLAG else flagged
     if PAGED in (a[FORM_AT], b[FORM_AT]):
         return large_string.merge(a, b, merge_states, merge)
     if a[FORM_AT] >= ROWS or b[FORM_AT] >= ROWS:
@@ -172,24 +172,26 @@ def copy_merge(local: bytes, other: bytes) -> bytes:
 
 
 def _merge_registers(local: bytes, other: bytes, is_copy: bool = False) -> bytes:
-    """Returns the join of a register and any record. A marked record has replaced the register (V10)."""
+    """Returns the join of a register and any record. A flagged record has replaced the register (V10)."""
     for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
-        if each and each[FORM_AT] != EXCERPT and has_mark(each):
+        if each and each[FORM_AT] != EXCERPT and has_linearizable_flag(each):
             return each
     return register.merge(local, other, merge, is_copy)
 
 
-def with_mark(record: bytes) -> bytes:
+def with_linearizable_flag(record: bytes) -> bytes:
     """The same state of a linearizable key (linearizable.py). That is a change, which only the owners together may make."""
-    if has_mark(record):
+    if has_linearizable_flag(record):
         return record
     if (indexed := as_indexed(record)) is not None:
-        return collection_changes.after_delta(indexed, records.Delta([], [], [], [MARK_DOT]), merge_states)
+        return collection_changes.after_delta(indexed, records.Delta([], [], [], [LINEARIZABLE_DOT]), merge_states)
     if (large := large_string.as_large(record)) is not None:
-        head = with_mark(large.head)
+        head = with_linearizable_flag(large.head)
         return large_string.with_head(large, head, large.pages)
     state = records.unpack(record)
-    return records.encode(Record([MARK_DOT, *state.vector], state.cloud, state.siblings, state.world, state.partial))
+    return records.encode(
+        Record([LINEARIZABLE_DOT, *state.vector], state.cloud, state.siblings, state.world, state.partial)
+    )
 
 
 def supersedes(a: bytes, b: bytes) -> bool:
@@ -378,7 +380,7 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
             if role not in own or role == maps.FIELD_EXPIRY:
                 return None
             is_simple = False
-            if (role == sets.MARK and each.value) or 0 < each.expiry_ms <= wall_ms:
+            if (role == sets.MEMBER_TOMBSTONE and each.value) or 0 < each.expiry_ms <= wall_ms:
                 may_have_ended = True
     if is_simple:
         return some
@@ -700,7 +702,9 @@ def context_of(record: bytes) -> Context:
     """The context of a client that reads this record, which it returns with its next write of the key."""
     indexed = as_indexed(record)
     state = records.unpack(head_of(record)) if indexed is None else indexed.with_siblings([])
-    return Context(state.vector[1:] if MARK_DOT in state.vector[:1] else state.vector, state.cloud, max_stamp(record))
+    return Context(
+        state.vector[1:] if LINEARIZABLE_DOT in state.vector[:1] else state.vector, state.cloud, max_stamp(record)
+    )
 
 
 def context_of_version(record: bytes, version: Sibling) -> Context:
@@ -728,7 +732,7 @@ def unseen_dots(context: Context, record: bytes) -> int:
     count = sum(not client.has(*dot) for dot in seen.cloud)
     for actor, counter in seen.vector.items():
         reached = client.vector.get(actor, 0)
-        if counter > reached and actor != MARK_ACTOR:
+        if counter > reached and actor != LINEARIZABLE_ACTOR:
             count += counter - reached - sum(reached < each <= counter for own, each in client.cloud if own == actor)
     return count
 
@@ -736,7 +740,11 @@ def unseen_dots(context: Context, record: bytes) -> int:
 def is_overtaken(context: Context, record: bytes) -> bool:
     """Whether the key was written or deleted since the context was read, as far as the record shows. If there is no record, but
     the context has seen a write, the key was deleted and its tombstone collected (V8)."""
-    return unseen_dots(context, record) > 0 if record and record != ONLY_MARK else bool(context.vector or context.cloud)
+    return (
+        unseen_dots(context, record) > 0
+        if record and record != ONLY_LINEARIZABLE_FLAG
+        else bool(context.vector or context.cloud)
+    )
 
 
 def context_with_record(context: Context, record: bytes) -> Context:

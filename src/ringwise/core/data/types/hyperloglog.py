@@ -28,7 +28,7 @@ from struct import Struct
 
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, age_key, collection_expiry, has_expired
-from ringwise.core.data.types.or_set import MARK, deleted_below, expired_stamp
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, deleted_below, expired_stamp
 
 ESTIMATE = "\0p"  # for Philippe Flajolet, as in PFADD
 
@@ -284,6 +284,9 @@ def replaced_versions(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling
     return [
         each
         for each in siblings
-        if not (each.content_type == MARK or (each.content_type == EXPIRY and not has_expired(each.expiry_ms, wall_ms)))
+        if not (
+            each.content_type == MEMBER_TOMBSTONE
+            or (each.content_type == EXPIRY and not has_expired(each.expiry_ms, wall_ms))
+        )
         and not (each.tombstone and each.stamp == deleted)
     ]

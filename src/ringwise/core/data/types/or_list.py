@@ -24,7 +24,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, has_expired
 from ringwise.core.data.types.or_map import LIST, Fields, Kind, entry_of
-from ringwise.core.data.types.or_set import MARK
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 ENTRY = LIST.entry
 # The flags of an entry that LSET, LINSERT or a copy has written. Any other has a position of the usual length, which it
@@ -60,7 +60,7 @@ class Elements:
         fields: Fields | None = None,
     ) -> None:
         """`has_concurrent`: a position may have several versions. Without `fields`, the `others` versions of the key are empty
-        marks, and expiries that have not passed."""
+        member tombstones, and expiries that have not passed."""
         self._rows = rows
         self.size = rows.size
         self._has_concurrent = has_concurrent
@@ -87,7 +87,11 @@ class Elements:
             return cls._by_fields(record, wall_ms)
         for each in others:
             role = each.content_type
-            if each.value if role == MARK else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms):
+            if (
+                each.value
+                if role == MEMBER_TOMBSTONE
+                else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms)
+            ):
                 return cls._by_fields(record, wall_ms)
         return found
 
@@ -154,7 +158,8 @@ class Elements:
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
         """(the versions beside its entries that a change writes, all that it replaces).
 
-        A removal leaves a mark, because the greatest stamp must not fall. A later list under this key begins without an expiry.
+        A removal leaves a member tombstone, because the greatest stamp must not fall. A later list under this key begins
+        without an expiry.
         """
         # hot path
         fields = self._fields
@@ -163,14 +168,18 @@ class Elements:
         if self._has_concurrent:
             replaced = [version for each in removed for version in self.versions_of(each)]
         if fields is not None:
-            new, marks = fields.mark(fields.cut, always=not adds)
-            return new, [*marks, *replaced, *(fields.obsolete if adds else fields.expiries() if is_emptied else ())]
+            new, tombstones = fields.new_tombstone(fields.cut, always=not adds)
+            return new, [
+                *tombstones,
+                *replaced,
+                *(fields.obsolete if adds else fields.expiries() if is_emptied else ()),
+            ]
         if adds:
             return [], replaced
         for each in self._others:
-            if is_emptied or each.content_type == MARK:
+            if is_emptied or each.content_type == MEMBER_TOMBSTONE:
                 replaced.append(each)
-        return [(MARK, b"")], replaced
+        return [(MEMBER_TOMBSTONE, b"")], replaced
 
 
 elements = Elements.of

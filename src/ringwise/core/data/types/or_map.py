@@ -15,7 +15,7 @@ later. So an increment that a removal has not seen does not bring back the old t
 
 A field that was never incremented is removed without a trace. To know this, an entry remembers whether it covers contributions
 (`_ADDED_TO`). A removal stays until the key is deleted or stored anew, or until it is collected (V8): before that, some owner may
-not have it yet. If the versions that a cut came from are covered, a mark keeps the cut (core/data/types/or_set.py).
+not have it yet. If the versions that a cut came from are covered, a member tombstone keeps the cut (core/data/types/or_set.py).
 
 With their key, fields expire as members of a set do. A field whose own expiry has passed is absent, and keeps its versions until
 it is written or collected (V8). The stamp of that expiry is then its cut, so nodes that begin its counter anew use the same tag.
@@ -45,7 +45,15 @@ from ringwise.core.data.types.counter import (
     is_value,
     text_of,
 )
-from ringwise.core.data.types.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
+from ringwise.core.data.types.or_set import (
+    MEMBER,
+    MEMBER_TOMBSTONE,
+    Members,
+    Rows,
+    cut_of_tombstone,
+    expired_stamp,
+    obsolete_registers,
+)
 from ringwise.core.hybrid_clock import stamp_at
 
 
@@ -65,11 +73,14 @@ LIST = Kind("list", "\0l", "\0lc", "\0lg", "list")  # it has only entries (or_li
 STREAM = Kind("stream", "\0x", "\0xc", "\0xg", "stream")  # the same (or_stream.py)
 KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST, STREAM)}
 # By the content type of a collection: the content types in its record, if the key has nothing of another type.
-ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in KINDS.values()}
+ROLES = {
+    kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MEMBER_TOMBSTONE, EXPIRY])
+    for kind in KINDS.values()
+}
 FIELD_EXPIRY = "\0he"
 FIELD_EXPIRY_MS_MAX = (1 << 46) - 1  # as in Redis
 ROLES[HASH.entry] |= {FIELD_EXPIRY}
-ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
+ROLES[MEMBER] = frozenset([MEMBER, MEMBER_TOMBSTONE, EXPIRY])
 
 _LENGTH_BYTES, _SCORE_BYTES, _TIME_BYTES = 4, 8, 8
 _SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorted set
@@ -176,7 +187,7 @@ def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float
     for each in siblings if unexplained else ():
         if each.content_type == EXPIRY:
             unexplained -= not counters.has_expired(each.expiry_ms, wall_ms)
-        elif each.content_type == MARK:
+        elif each.content_type == MEMBER_TOMBSTONE:
             unexplained -= not each.value
     return None if unexplained else found
 
@@ -347,7 +358,7 @@ class Fields(Members):
         self._rows: FieldRows | None = None
         by_name: dict[bytes, list[Sibling]] = {}
         self.by_name = by_name
-        self.marks = []
+        self.tombstones = []
         self.registers = []
         self.obsolete = []
         expired_below = expired_stamp(siblings, wall_ms)
@@ -369,17 +380,17 @@ class Fields(Members):
                     by_name[name] = [each]
                 else:
                     versions.append(each)
-            elif role == MARK:
-                self.marks.append(each)
+            elif role == MEMBER_TOMBSTONE:
+                self.tombstones.append(each)
             elif role == EXPIRY:
                 self.registers.append(each)
             else:
                 self.obsolete.append(each)
         self.cut = expired_below
-        if self.obsolete or self.marks:
+        if self.obsolete or self.tombstones:
             values = [counters.cut_of_value(each) for each in self.obsolete if is_value(each)]
             self._drop_deleted(by_name)
-            self.cut = max([expired_below, *values, *map(cut_of_mark, self.marks)])
+            self.cut = max([expired_below, *values, *map(cut_of_tombstone, self.tombstones)])
         if self.cut:
             self._drop(by_name, self._is_void)
         if self.registers:

@@ -6,10 +6,10 @@
 This is the set of Bieniusa et al. 2012, which needs no tombstones for members. The context of the record has the dots of all
 additions, so one that is in the context and not alive was removed. Sets merge like any siblings (V1).
 
-A removal leaves a *mark*, which replaces earlier marks, so that the greatest stamp of the record does not fall. Hashes and sorted
-sets also keep a cut in it (or_map.py). A write that replaces the tombstone of a DEL keeps its stamp in a mark, behind
-the cut, so that earlier members which arrive later stay deleted. In a linearizable hash, a third number follows: the
-time up to which its owners agree that fields have expired (R7).
+A removal leaves a *member tombstone*, which replaces earlier member tombstones, so that the greatest stamp of the record
+does not fall. Hashes and sorted sets also keep a cut in it (or_map.py). A write that replaces the tombstone of a DEL keeps
+its stamp in a member tombstone, behind the cut, so that earlier members which arrive later stay deleted. In a linearizable
+hash, a third number follows: the time up to which its owners agree that fields have expired (R7).
 
 When a register has passed (core/data/types/counter.py), members with earlier stamps have expired. The next `SADD` covers them.
 The flags of a register are its *origin*: the stamp of the last write before the first EXPIRE of its collection. A newer register
@@ -28,9 +28,10 @@ from ringwise.core.data.types.counter import EXPIRY, age_key, collection_expiry,
 from ringwise.core.hybrid_clock import stamp_above, stamp_at
 
 MEMBER = "\0s"
-MARK = "\0S"
+MEMBER_TOMBSTONE = "\0S"
 _STAMP_BYTES = 8
-_DELETED, _AGREED = slice(_STAMP_BYTES, 2 * _STAMP_BYTES), slice(2 * _STAMP_BYTES, None)  # in the value of a mark
+# in the value of a member tombstone
+_DELETED, _AGREED = slice(_STAMP_BYTES, 2 * _STAMP_BYTES), slice(2 * _STAMP_BYTES, None)
 _new = object.__new__
 
 
@@ -65,12 +66,12 @@ class Limits(Protocol):
 class Members:
     """The members of a set at `wall_ms`, and the versions of the key that belong to none."""
 
-    __slots__ = ("by_name", "cut", "marks", "obsolete", "registers")
+    __slots__ = ("by_name", "cut", "obsolete", "registers", "tombstones")
 
     def __init__(self, siblings: Sequence[Sibling], wall_ms: int) -> None:
         by_name: dict[bytes, list[Sibling]] = {}
         self.by_name: Mapping[bytes, Sequence[Sibling]] = by_name  # the versions of each member
-        self.marks: list[Sibling] = []
+        self.tombstones: list[Sibling] = []
         self.registers: list[Sibling] = []
         self.obsolete: list[Sibling] = []  # versions without any effect, which the next write covers
         self.cut = 0  # only hashes and sorted sets use it (core/data/types/or_map.py)
@@ -78,20 +79,20 @@ class Members:
         for each in siblings:
             if each.content_type == MEMBER and each.stamp >= expired_below:
                 by_name.setdefault(each.value, []).append(each)
-            elif each.content_type == MARK:
-                self.marks.append(each)
+            elif each.content_type == MEMBER_TOMBSTONE:
+                self.tombstones.append(each)
             elif each.content_type == EXPIRY:
                 self.registers.append(each)
             else:
                 self.obsolete.append(each)
-        if self.obsolete or self.marks:
+        if self.obsolete or self.tombstones:
             self._drop_deleted(by_name)
         if self.registers:
             self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
 
     def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
         """A DEL also deletes earlier members that it has not seen."""
-        if stamp := deleted_below([*self.obsolete, *self.marks]):
+        if stamp := deleted_below([*self.obsolete, *self.tombstones]):
             self._drop(by_name, lambda version: version.stamp < stamp)
 
     def _drop(self, by_name: dict[bytes, list[Sibling]], is_void: Callable[[Sibling], bool]) -> None:
@@ -113,13 +114,13 @@ class Members:
         members = _new(cls)
         members.by_name = rows.rows
         members.obsolete = []
-        members.marks, members.registers = marks, registers = [], []
+        members.tombstones, members.registers = tombstones, registers = [], []
         cut = ended = 0
         for each in rows.others:
-            if each.content_type == MARK:
-                marks.append(each)
+            if each.content_type == MEMBER_TOMBSTONE:
+                tombstones.append(each)
                 if each.value:
-                    cut = max(cut, cut_of_mark(each))
+                    cut = max(cut, cut_of_tombstone(each))
                     ended = max(ended, int.from_bytes(each.value[_DELETED], "big"))
             elif each.content_type == EXPIRY:
                 registers.append(each)
@@ -132,17 +133,19 @@ class Members:
         members.cut = 0 if cls is Members else cut
         return members if ended <= rows.totals.oldest_stamp and not rows.bodies else None
 
-    def mark(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """(a version that keeps the cut and the last DEL, the marks that it replaces); nothing if a mark has them already."""
-        marks = self.marks
+    def new_tombstone(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
+        """(a version that keeps the cut and the last DEL, the member tombstones that it replaces); nothing if a member
+        tombstone has them already."""
+        tombstones = self.tombstones
         if not (cut or self.obsolete or always):
             return [], []
-        if len(marks) == 1 and not self.obsolete and cut <= cut_of_mark(marks[0]):  # as in most collections
-            return ([(MARK, marks[0].value)], marks) if always else ([], [])
-        value = mark_value([*self.obsolete, *marks], cut)
-        if not always and (not value or any(each.value == value for each in marks)):
+        # as in most collections
+        if len(tombstones) == 1 and not self.obsolete and cut <= cut_of_tombstone(tombstones[0]):
+            return ([(MEMBER_TOMBSTONE, tombstones[0].value)], tombstones) if always else ([], [])
+        value = tombstone_value([*self.obsolete, *tombstones], cut)
+        if not always and (not value or any(each.value == value for each in tombstones)):
             return [], []
-        return [(MARK, value)], marks
+        return [(MEMBER_TOMBSTONE, value)], tombstones
 
     def expiries(self) -> list[Sibling]:
         """The registers that have not passed. One that has goes only with the members that it has ended, or they are back."""
@@ -184,35 +187,37 @@ def _end_of(register: Sibling) -> int:
     return stamp_above(register.stamp, stamp_at(register.expiry_ms))
 
 
-def cut_of_mark(mark: Sibling) -> int:
-    """The cut that a hash or a sorted set keeps in a mark (core/data/types/or_map.py), or 0."""
-    return int.from_bytes(mark.value[:_STAMP_BYTES], "big")
+def cut_of_tombstone(tombstone: Sibling) -> int:
+    """The cut that a hash or a sorted set keeps in a member tombstone (core/data/types/or_map.py), or 0."""
+    return int.from_bytes(tombstone.value[:_STAMP_BYTES], "big")
 
 
 def deleted_below(siblings: Sequence[Sibling]) -> int:
-    """The stamp of the last DEL, from its tombstone or from a mark; or 0."""
-    kept = [int.from_bytes(each.value[_DELETED], "big") for each in siblings if each.content_type == MARK]
+    """The stamp of the last DEL, from its tombstone or from a member tombstone; or 0."""
+    kept = [int.from_bytes(each.value[_DELETED], "big") for each in siblings if each.content_type == MEMBER_TOMBSTONE]
     return max([deleted_stamp(siblings), *kept])
 
 
 def agreed_time(siblings: Sequence[Sibling]) -> int:
     """The wall milliseconds up to which the fields of a linearizable hash have expired; or 0."""
-    return max([int.from_bytes(each.value[_AGREED]) for each in siblings if each.content_type == MARK], default=0)
+    return max(
+        [int.from_bytes(each.value[_AGREED]) for each in siblings if each.content_type == MEMBER_TOMBSTONE], default=0
+    )
 
 
-def mark_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 0) -> bytes:
-    """The value of a mark in the place of these versions."""
-    cut = max([cut, *(cut_of_mark(each) for each in replaced if each.content_type == MARK)])
+def tombstone_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 0) -> bytes:
+    """The value of a member tombstone in the place of these versions."""
+    cut = max([cut, *(cut_of_tombstone(each) for each in replaced if each.content_type == MEMBER_TOMBSTONE)])
     for each in replaced:
-        if each.content_type == MARK and each.value[_AGREED]:
+        if each.content_type == MEMBER_TOMBSTONE and each.value[_AGREED]:
             agreed_ms = max(agreed_ms, int.from_bytes(each.value[_AGREED]))
     if agreed_ms:
         return b"".join(each.to_bytes(_STAMP_BYTES) for each in (cut, deleted_below(replaced), agreed_ms))
-    return mark_of(cut, deleted_below(replaced))
+    return tombstone_of(cut, deleted_below(replaced))
 
 
-def mark_of(cut: int, deleted: int) -> bytes:
-    """The value of a mark with these stamps."""
+def tombstone_of(cut: int, deleted: int) -> bytes:
+    """The value of a member tombstone with these stamps."""
     if deleted:
         return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
     return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""

@@ -4,7 +4,7 @@
                                                                OUTLINE    an owner reads the key, and sends its outline
                                                                OWN_COPY   it gets NotHere, and sends its command to an owner
 
-What goes to an owner is a *query*. It travels as a forwarded operation (R1), but reserves nothing: the owner reads the key at the
+What goes to an owner is a *query*. It travels as a forwarded operation (R1), but takes no lease: the owner reads the key at the
 level of the client. A query has no effect, so it also goes to the next owner if the first one fails or is silent.
 """
 

@@ -1,6 +1,6 @@
 """A read of a majority that meets the pending changes of a transaction waits for their end, and begins again (R21).
 
-It waits by an empty step, which queues behind their holder, or finishes or drops them if that has failed.
+It waits by an empty step, which queues behind their leaseholder, or finishes or drops them if that has failed.
 
 Invariants
 * After one such step has succeeded, a read waits no more. A transaction that it meets then had shown nothing when it began.

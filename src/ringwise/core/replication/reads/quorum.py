@@ -125,7 +125,7 @@ class ReadQuorum(NodeProtocol):
         others = [*batch.sets[position].serving]
         if batch.owned:
             others.remove(self._peers.me)
-        # R11: the owners at which updates reserve, since only these keep a new mark from refusing the write.
+        # R11: the owners at which updates acquire leases, since only these keep a new linearizable flag from refusing the write.
         if batch.raw or not others:
             others.sort()
             if slow := self._topology.slow:

@@ -130,8 +130,8 @@ class ReadCoordinator(NodeProtocol):
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
                 self._loader.load(slot, row_key, again, partial(sink.failed, index))
                 return
-            is_marked = record and (record[FORM_AT] != PLAIN or record[COUNT_AT] > 1) and is_linearizable(record)
-            if (is_marked or row_key in self._writing) and not (raw or level.synced):
+            is_flagged = record and (record[FORM_AT] != PLAIN or record[COUNT_AT] > 1) and is_linearizable(record)
+            if (is_flagged or row_key in self._writing) and not (raw or level.synced):
                 if not batch.owned:
                     sink.found_linearizable(index)
                 self._linearizable.read(key, sink, index, bucket, about, ordered=ordered)

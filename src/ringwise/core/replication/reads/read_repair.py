@@ -24,7 +24,7 @@ from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
@@ -32,7 +32,7 @@ from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.operations.marking import merge_unconverted
+from ringwise.core.operations.linearizable_flag import merge_unconverted
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import Names, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
@@ -95,7 +95,11 @@ class ReadRepair(NodeProtocol):
             batch.sinks[position].found(batch.indexes[position], others[0])
             return
         record = batch.records[position]
-        if is_synced and any(map(needs_conversion, answers := (record, *others))) and not any(map(has_mark, answers)):
+        if (
+            is_synced
+            and any(map(needs_conversion, answers := (record, *others)))
+            and not any(map(has_linearizable_flag, answers))
+        ):
             self._answer_unconverted(batch, position, others)
             return
         if batch.without_copy and others and not batch.owned:
@@ -172,8 +176,8 @@ class ReadRepair(NodeProtocol):
             record = conversion.without_failed_state(record, others, len(batch.replicas.owners))
         is_synced = batch.level is not None and batch.level.synced
         # A merge hides a tentative state, which may still fail.
-        is_marked = is_linearizable(record) or (position in batch.raw and any(map(needs_conversion, others)))
-        if is_marked and not (batch.level is None or is_synced):  # V10
+        is_flagged = is_linearizable(record) or (position in batch.raw and any(map(needs_conversion, others)))
+        if is_flagged and not (batch.level is None or is_synced):  # V10
             sink.found_linearizable(index)
             if position not in batch.raw:
                 about = None if (some := batch.names(position)) is None else lambda: some
@@ -185,11 +189,11 @@ class ReadRepair(NodeProtocol):
             is_under_way = (
                 wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
             )
-            # S7: a mark would keep an old value for good, so then one owner without it is enough.
+            # S7: a linearizable flag would keep an old value for good, so then one owner without it is enough.
             if (lack if is_synced else 2 * lack > len(batch.replicas.owners)) and not is_under_way:
                 sink.most_owners_lack(index)
         names = batch.names(position)
-        if not (batch.owned or is_marked) and names is None:
+        if not (batch.owned or is_flagged) and names is None:
             self._keep(row_key, record)
         moves = batch.repair and batch.replicas.partner is not None and record
         if (agree and others[0] == record and not moves) or not (others or record):

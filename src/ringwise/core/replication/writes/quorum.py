@@ -25,7 +25,7 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import UnknownOutcome, as_unknown
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.proposals import has_found
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
@@ -52,7 +52,7 @@ class WriteQuorum(NodeProtocol):
         shared: SharedState,
         batches: WriteBatches,
         linearizable: ByConsensus,
-        reservations: Reservations,
+        granter: Granter,
         hints: HintedHandoff,
         fallbacks: Fallbacks,
     ) -> None:
@@ -61,7 +61,7 @@ class WriteQuorum(NodeProtocol):
         self._batches = batches
         self._sent = batches.sent
         self._linearizable = linearizable
-        self._holder_of = reservations.holder_of
+        self._leaseholder_of = granter.leaseholder_of
         self._hints = hints
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches, linearizable)
@@ -339,11 +339,11 @@ class WriteQuorum(NodeProtocol):
         row_key = batch.row_keys[position]
         replicas = batch.sets[position]
         if batch.need > 2 and objectors < len(replicas.writers) - 1:
-            if at in reply.contested or self._holder_of(row_key):
+            if at in reply.contested or self._leaseholder_of(row_key):
                 batch.contested += ((position, batch.may_follow_greater_stamp(position)),)
         elif not batch.below_majority:
-            # The holder is this node or an owner that objects, so it can tell.
-            is_told = (at, b"") in zip(reply.contested, reply.holders, strict=False)
+            # The leaseholder is this node or an owner that objects, so it can tell.
+            is_told = (at, b"") in zip(reply.contested, reply.leaseholders, strict=False)
             if is_told or has_found(
                 self._batches.proposed, row_key, batch.records[position], batch.greater_stamps[position]
             ):
@@ -360,14 +360,14 @@ class WriteQuorum(NodeProtocol):
         for request, reply, _ in batch.objections if batch.blind else ():
             for at, _ in reply.higher:
                 i = request.positions[at]
-                holders = {
-                    each for position, each in zip(reply.contested, reply.holders, strict=False) if position == at
+                leaseholders = {
+                    each for position, each in zip(reply.contested, reply.leaseholders, strict=False) if position == at
                 }
-                if (own := self._holder_of(batch.row_keys[i])) and own not in holders:
+                if (own := self._leaseholder_of(batch.row_keys[i])) and own not in leaseholders:
                     reply.contested.append(at)  # the write of that update may come later than its release
-                    reply.holders.append(own)
-                    holders.add(own)
-                is_doubtful = holders if batch.is_healthy else holders - objectors - batch.tally.answered(i)
+                    reply.leaseholders.append(own)
+                    leaseholders.add(own)
+                is_doubtful = leaseholders if batch.is_healthy else leaseholders - objectors - batch.tally.answered(i)
                 local = self._store.find(batch.slots[i], batch.row_keys[i]) if is_doubtful else None
                 needs_answers = batch.need > 2 and batch.is_healthy and batch.may_follow_greater_stamp(i)
                 if local and (needs_answers or not versions.is_replaced(batch.records[i], local)):

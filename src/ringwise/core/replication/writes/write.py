@@ -43,7 +43,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
-from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import OFFERED
@@ -74,7 +74,7 @@ class WriteCoordinator(NodeProtocol):
         forming: Forming,
         forwarding: Forwarding,
         linearizable: ByConsensus,
-        reservations: Reservations,
+        granter: Granter,
         reads: ReadCoordinator,
         hints: HintedHandoff,
         fallbacks: Fallbacks,
@@ -87,7 +87,7 @@ class WriteCoordinator(NodeProtocol):
         self._reads = reads
         self._fallbacks = fallbacks
         self.batches = WriteBatches(shared)
-        self.quorum = WriteQuorum(shared, self.batches, linearizable, reservations, hints, fallbacks)
+        self.quorum = WriteQuorum(shared, self.batches, linearizable, granter, hints, fallbacks)
         self.open = self.batches.open
         self._proposed = self.batches.proposed
         # These leave before a write of their key, or the owners would seem to differ.
@@ -95,8 +95,8 @@ class WriteCoordinator(NodeProtocol):
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
         self._stage = self._journal.stage_value
-        self._reserved = reservations.names
-        self._note_sets = reservations.note_sets
+        self._leased = granter.names
+        self._note_sets = granter.note_sets
         self._guarded = shared.guarded
         self._home = self._buckets.home
         self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
@@ -164,7 +164,7 @@ class WriteCoordinator(NodeProtocol):
                 return
             self._stage(slot, row_key, base, record)
             batch.rows.append((slot, row_key, base, record, sink, index))
-            if self._reserved and batch.need > 1:  # R11: at once, because the holder's write may come in this turn
+            if self._leased and batch.need > 1:  # R11: at once, because the leaseholder's write may come in this turn
                 self._note_sets((row_key,), (record,))
 
     def _put_later(

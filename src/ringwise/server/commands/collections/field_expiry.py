@@ -9,8 +9,8 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import FIELD_EXPIRY_MS_MAX, HASH
 from ringwise.core.errors import WrongType
 from ringwise.core.operations import hashes
-from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.field_expiry import KEEP, NO_EXPIRY, NO_FIELD, fields_expire, fields_set
+from ringwise.core.operations.working_copy import GT, LT, NX, XX
 from ringwise.core.slices import paced_if_many
 from ringwise.server.errors import CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT, Unit, check_value, integer_of, limit_for

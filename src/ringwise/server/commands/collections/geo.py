@@ -12,7 +12,7 @@ from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import SORTED, score_bytes
 from ringwise.core.data.types.sorted_set import SCORE, Range, Ranked, ranked
 from ringwise.core.operations import sorted_sets
-from ringwise.core.operations.draft import NX, XX
+from ringwise.core.operations.working_copy import NX, XX
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.collections.geo_nearest import nearest

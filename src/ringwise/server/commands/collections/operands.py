@@ -50,14 +50,14 @@ def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Seque
     names = view.at_length(lambda: list(paced(operands[walked].members if asked else ())))
     for key in asked:
         if isinstance(view, AcrossView):
-            scores = _scores_at_holder(view, key, names)
+            scores = _scores_at_leaseholder(view, key, names)
         else:
             scores = _SCORES.decode(run_query(view, scores_of, key, b"%d" % (decoder is set_in), msgpack.encode(names)))
         operands[key] = Operand(scores, scores, sizes[key], is_excerpt=True)
     return [operands[key] for key in keys]
 
 
-def _scores_at_holder(view: AcrossView, key: bytes, names: list[bytes]) -> dict[bytes, float]:
+def _scores_at_leaseholder(view: AcrossView, key: bytes, names: list[bytes]) -> dict[bytes, float]:
     """As `scores_of`, within a step across groups (R17)."""
     if not names or (shown := view.visible(key)) is None:
         return {}

@@ -13,7 +13,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import Ranked, ranked, score_of
 from ringwise.core.operations import sorted_sets
-from ringwise.core.operations.draft import GT, LT, NX, XX
+from ringwise.core.operations.working_copy import GT, LT, NX, XX
 from ringwise.server.commands.collections.pages import COMPACT_MEMBERS_MAX, Cursor, PageOptions, page_reply
 from ringwise.server.commands.collections.random_members import by_chance, pairs
 from ringwise.server.commands.collections.sets import PopCount

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging.linearizable import MARK_ACTOR
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_ACTOR
 from ringwise.core.data.record import Dot
 
 
@@ -36,7 +36,7 @@ class Names:
 
     def clock(self, vector: Iterable[Dot], cloud: Iterable[Dot]) -> str:
         """The clock of these dots, "" for none."""
-        seen = {actor: str(counter) for actor, counter in vector if actor != MARK_ACTOR}
+        seen = {actor: str(counter) for actor, counter in vector if actor != LINEARIZABLE_ACTOR}
         for actor, counter in cloud:
             seen[actor] = f"{seen.get(actor, '0')}+{counter}"
         return " ".join(sorted(f"{self._names[actor]}:{count}" for actor, count in seen.items()))

@@ -10,8 +10,8 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations import expiry
-from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.expiry import PLAIN
+from ringwise.core.operations.working_copy import GT, LT, NX, XX
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT, Unit, expiry_of
 from ringwise.server.execute.parser import ONCE, AnyOf, Key, OneOf, Options, followed

@@ -24,7 +24,7 @@ from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import hyperloglog, stream_rows
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, KINDS, LIST, STREAM, as_text, time_in
-from ringwise.core.data.types.or_set import MARK, MEMBER
+from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE
 from ringwise.core.fibers import wait
 from ringwise.core.replication.reads.explain import ANSWERED, Copy, Explanation, Summary
 from ringwise.server.commands.keys.clock_text import Names
@@ -118,7 +118,7 @@ def _compared(record: bytes, others: list[bytes]) -> str:
     return "behind" if any(_covers(other, record) for other in more) else "conflicting"
 
 
-_ROLES = {EXPIRY: "expiry", MEMBER: "member", MARK: "removals"}  # versions that are no values (V9)
+_ROLES = {EXPIRY: "expiry", MEMBER: "member", MEMBER_TOMBSTONE: "removals"}  # versions that are no values (V9)
 _MAP_ROLES = {
     role: (state, kind)
     for kind in KINDS.values()
@@ -145,7 +145,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         content_type = ""
     elif content_type in _ROLES:
         state = _ROLES[content_type]
-        value = b"" if content_type == MARK else value
+        value = b"" if content_type == MEMBER_TOMBSTONE else value
         content_type = ""
     elif content_type == STREAM.entry:
         (state, value) = stream_rows.described(value)

@@ -24,9 +24,9 @@ from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM, score_by
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import Failure, OverLimit, ValueTooLong
 from ringwise.core.operations.copy import place
-from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.streams import copied_group
 from ringwise.core.operations.strings import delete
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced, pause
 from ringwise.server.commands.keys.dump_pages import members_from
 from ringwise.server.commands.keys.key_info import type_of
@@ -138,12 +138,12 @@ def restore(view: View, key: Key, ttl: bytes, payload: bytes, options: _RestoreO
     return DONE
 
 
-def _replace(draft: Draft, bytes_max: int, expiry_ms: int, role: str, words: list[bytes]) -> None:
-    before = draft.record
+def _replace(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, role: str, words: list[bytes]) -> None:
+    before = working_copy.record
     try:
-        place(draft, True, bytes_max, expiry_ms or draft.default_expiry_ms, 0, role.encode(), *words)
+        place(working_copy, True, bytes_max, expiry_ms or working_copy.default_expiry_ms, 0, role.encode(), *words)
     except Failure:  # the groups of a stream may exceed the limit when its entries are written already
-        draft.record = before
+        working_copy.record = before
         raise
 
 

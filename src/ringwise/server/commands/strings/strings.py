@@ -16,8 +16,8 @@ from ringwise.core.errors import ConditionNotChecked
 from ringwise.core.operations import conditional as conditions
 from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
-from ringwise.core.operations.draft import NX, XX
 from ringwise.core.operations.group import no_step
+from ringwise.core.operations.working_copy import NX, XX
 from ringwise.server.commands.keys.expiry import LIFETIMES, Lifetime
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.execute.arguments import Unit, can_be, check_key, check_value, distinct, expiry_of

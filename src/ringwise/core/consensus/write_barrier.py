@@ -1,0 +1,156 @@
+"""The *write barrier* (R11): before an update, the other owners confirm that this node has their plain SETs of the key.
+
+An update has to be earlier than each SET that is under way, and later than each write that has ended. If it reads all that have
+ended, an old stamp does both. But a write may have ended out of its sight: in another data centre, or on a fallback node. Then
+
+    this node, at stamp t ─ BarrierRequest ─▶ an owner: from now on, its writes in these slots get stamps above t
+                          ◀─ BarrierReply ── when this node has acknowledged the earlier ones
+
+and the update gets the stamp t. The call travels beside the lease, and all steps of a turn share it.
+
+A client at `strong` gets no call, because reads could miss the SET of a silent owner until the leaseholder has written it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import LOCAL, Level
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import BarrierReply, BarrierRequest, NodeId, encode
+from ringwise.core.replication.writes.batch import WriteRequest
+
+ROOM = 1024  # stamps above t, for the further writes of the steps that share a lease
+
+
+@dataclass(eq=False, slots=True)
+class WriteBarrier:
+    """The owners that the steps of one turn call."""
+
+    epoch: int
+    started_ms: float
+    slots: set[int] = field(default_factory=set)
+    missing: set[NodeId] = field(default_factory=set)  # the owners that have not answered
+    waiting: list[Callable[[], None]] = field(default_factory=list)
+    id: int = 0
+    stamp: int = 0  # of its updates
+    is_over: bool = False
+
+
+@dataclass(eq=False, slots=True)
+class _Question:
+    link: Link
+    message: BarrierRequest
+    arrived_ms: float
+    last_id: int = 0  # of the requests that it has to wait for
+
+
+class WriteBarriers(NodeProtocol):
+    """Both sides of the write barriers of a node. `floors`: by slot, a stamp that the forwarded writes have to pass."""
+
+    def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
+        super().__init__(shared)
+        self._floors = floors
+        self.is_on = False  # whether writes may end out of sight
+        self._doubted_ms = -inf  # when a member was last down; infinity while one is
+        self.open: WriteBarrier | None = None
+        self._sent: dict[int, WriteBarrier] = {}
+        self._silent_ms: dict[NodeId, float] = {}  # since when an owner owes an answer
+        self.questions: list[_Question] = []
+        self._timer = self._timers.add(self._switch)
+        self._deadlines = self._timers.watch(self._sent, self._config.hedge_ms, self._end_if_over)
+        self._turn.on(turn_end.BARRIER_REQUESTS, self.send)
+        self._turn.on(turn_end.BARRIER_REPLIES, self.answer)
+
+    def join(self, slot: int, level: Level, bucket: Bucket) -> WriteBarrier | None:
+        """The call of this turn, if a step needs it. In a grouped bucket, a SET is a step itself."""
+        topology = self._topology
+        is_needed = level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy or level.is_raised
+        if bucket.grouped or not is_needed:
+            return None
+        if self.open is None:
+            self.open = WriteBarrier(topology.epoch, self._now.now_ms)
+            self._turn.asked |= turn_end.BARRIER_REQUESTS
+        self.open.slots.add(slot)
+        replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
+        self.open.missing.update(self._peers.up(replicas.serving))
+        return self.open
+
+    def send(self) -> None:
+        """The open one, at the end of the turn."""
+        barrier = self.open
+        assert barrier is not None
+        self.open, barrier.stamp, barrier.id = None, self._clock.issue(), self._peers.next_id()
+        self._sent[barrier.id] = barrier
+        frame = encode(BarrierRequest(barrier.id, barrier.stamp + ROOM, sorted(barrier.slots)))
+        for owner in sorted(barrier.missing):
+            self._silent_ms.setdefault(owner, barrier.started_ms)
+            if (link := self._peers.links.get(owner)) is not None and link.ready():
+                self._peers.post(link, frame)
+        self._deadlines.at(self._end_if_over(barrier))
+
+    def receive_reply(self, link: Link, message: BarrierReply) -> None:
+        self._silent_ms.pop(link.peer, None)
+        if (barrier := self._sent.get(message.id)) is not None:
+            barrier.missing.discard(link.peer)
+            self._end_if_over(barrier)
+
+    def _end_if_over(self, barrier: WriteBarrier) -> float:
+        """A silent owner is not waited for. Its writes and the update then have the order of their stamps (V5)."""
+        for owner in sorted(barrier.missing):
+            if self._now.now_ms < (due_ms := self._silent_ms.get(owner, barrier.started_ms) + self._hedge_ms([owner])):
+                return due_ms
+        del self._sent[barrier.id]
+        barrier.is_over = True
+        # a cycle would keep the attempts, with the pages of their records
+        waiting, barrier.waiting = barrier.waiting, []
+        for then in waiting:
+            then()
+        return inf
+
+    def link_down(self, peer: NodeId) -> None:
+        self._silent_ms.pop(peer, None)
+        self._doubted_ms = self._now.now_ms
+        self.is_on = True
+        self._timer.wake()
+
+    def _switch(self) -> float:
+        """A write counts as out of sight for as long as an old stamp would lie below it."""
+        topology = self._topology
+        now_ms = self._now.now_ms
+        self._doubted_ms = inf if self._peers.doubtful(topology.members) else min(self._doubted_ms, now_ms)
+        until_ms = self._doubted_ms + self._config.update_lag_ms
+        self.is_on = topology.spans_datacenters or now_ms <= until_ms
+        return self._timers.first(until_ms)
+
+    # -- an owner's part
+
+    def receive(self, link: Link, message: BarrierRequest) -> None:
+        self._clock.follow(message.stamp, self._now.wall_ms)
+        self._floors.update(dict.fromkeys(message.slots, self._clock.last))
+        self.questions.append(_Question(link, message, self._now.now_ms))
+        self._turn.asked |= turn_end.BARRIER_REPLIES
+
+    def answer(self) -> None:
+        """At the end of a turn, when its writes have left."""
+        self.questions = [each for each in self.questions if not self._answer(each)]
+        if self.questions:
+            self._turn.next |= turn_end.BARRIER_REPLIES
+
+    def _answer(self, question: _Question) -> bool:
+        """Returns whether the question has ended, with an answer or because nobody waits for it any more."""
+        question.last_id = question.last_id or self._peers.next_id()
+        peer = question.link.peer
+        slots = set(question.message.slots)
+        if self._peers.is_free(peer) and not any(
+            isinstance(each, WriteRequest) and each.id < question.last_id and not slots.isdisjoint(each.batch.slots)
+            for each in self._peers.unanswered(peer)
+        ):
+            self._peers.post(question.link, encode(BarrierReply(question.message.id)))
+            return True
+        return self._now.now_ms - question.arrived_ms > self._hedge_ms([peer])

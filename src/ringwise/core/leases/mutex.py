@@ -1,0 +1,100 @@
+"""Lets commands of several steps on a key exclude each other, such as the RENAMEs of one source (R11).
+
+They lease a name that no key can have, at the owners of the key. So they can still update the key itself, and as each holds one
+name, none waits for another that waits for it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from enum import Enum, auto
+from functools import partial
+from typing import TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import NodeId
+from ringwise.core.consistency import Level
+from ringwise.core.leases.acquirer import Lease, Leases
+
+# Gets the call that ends its mutex, and may make it more than once.
+Start: TypeAlias = Callable[[Callable[[], None]], None]
+
+
+class Mutexes:
+    """The commands of this node that wait for a mutex, or hold one."""
+
+    def __init__(self, me: NodeId, leases: Leases) -> None:
+        self.me = me
+        self.leases = leases
+        self.queues: dict[bytes, _Queue] = {}
+
+    def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
+        """Calls `start`, now or in a later turn."""
+        name = bucket.row_key(b"", key)  # no key is empty
+        if name in self.queues:
+            self.queues[name].waiting.append((level, start))
+        else:
+            lease = Lease(self.leases, self._take_answer, self.me, bucket.slot_of(key), name)
+            queue = self.queues[name] = _Queue(self, lease, (level, start))
+            queue.begin()
+
+    def _take_answer(self, lease: Lease, is_granted: bool) -> None:
+        queue = self.queues[lease.row_key]
+        if is_granted:
+            queue.held()
+        else:
+            queue.begin()
+
+    def is_queued(self, key: bytes, bucket: Bucket) -> bool:
+        """Returns whether the last command that has asked for it waits for another one."""
+        queue = self.queues.get(bucket.row_key(b"", key))
+        return queue is not None and (len(queue.waiting) > 1 or self.leases.is_queued(queue.lease))
+
+    def renew(self, key: bytes, bucket: Bucket) -> None:
+        """For the command that holds the mutex. Without this, it ends after a request timeout."""
+        self.leases.renew(self.queues[bucket.row_key(b"", key)].lease)
+
+
+class _State(Enum):
+    RELEASED = auto()
+    ACQUIRING = auto()
+    HELD = auto()  # by the first command that waits
+
+
+class _Queue:
+    def __init__(self, mutexes: Mutexes, lease: Lease, first: tuple[Level, Start]) -> None:
+        self._queues = mutexes.queues
+        self._leases = mutexes.leases
+        self.lease = lease
+        self.waiting = deque([first])  # one for each connection at most (B2)
+        self._state = _State.RELEASED
+        self._ended = 0  # commands behind which the name has still to be leased again
+
+    def begin(self) -> None:
+        assert self._state is not _State.HELD, "only its command ends a mutex"
+        if self.waiting:
+            self._state = _State.ACQUIRING
+            self._leases.acquire(self.lease, self.waiting[0][0])
+        else:
+            del self._queues[self.lease.row_key]
+
+    def held(self) -> None:
+        assert self._state is _State.ACQUIRING
+        self._state = _State.HELD
+        _, start = entry = self.waiting[0]
+        start(partial(self._end, entry))
+
+    def _end(self, entry: tuple[Level, Start]) -> None:
+        if not self.waiting or self.waiting[0] is not entry:
+            return
+        assert self._state is _State.HELD
+        self._state = _State.RELEASED
+        self.waiting.popleft()
+        self.lease.forget_tries()
+        self._leases.release(self.lease)
+        self._ended += 1
+        if self._ended == 1:  # commands that end at once follow each other in this loop, and not in ever deeper calls
+            while self._ended:
+                self.begin()
+                self._ended -= 1
