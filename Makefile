@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues telegraf-check redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -52,6 +52,7 @@ help:
 	@echo "make soak     whether memory, threads, files, disk and p99 level off under a mixed load (over an hour)"
 	@echo "make libraries  whether libraries of five languages give the same results as on Redis; ARGS='--only rq' chooses"
 	@echo "make task-queues  Celery, dramatiq, RQ and BullMQ while nodes fail; ARGS='--only rq' chooses"
+	@echo "make telegraf-check  whether InfluxDB takes all that Telegraf's Redis input reads from nodes"
 	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
 	@echo "make install-checks  the installation on the oldest and the newest Python; needs micromamba"
 	@echo "make upgrade-check  five nodes are upgraded from the last release, one by one and under load (about three minutes)"
@@ -191,6 +192,10 @@ soak: $(VENV)/.test
 libraries: $(VENV)/.test
 	@scripts/debian-packages redis-server nodejs npm
 	$(BIN)/python -m checks.compatibility.libraries $(ARGS)
+
+telegraf-check: $(VENV)/.test
+	@scripts/debian-packages influxdb golang-go
+	$(BIN)/python -m checks.compatibility.telegraf
 
 task-queues: $(VENV)/.test
 	@scripts/debian-packages redis-server nodejs npm
