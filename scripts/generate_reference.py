@@ -35,7 +35,8 @@ An error is one line on stderr, which says what to do.
 | 2 | wrong usage |
 | 3 | `get`: there is no such key. `status`: something needs attention. `check`: damage. `import`: keys left out, or a warning |
 | 4 | `get`: the key has siblings. `import`: keys differ |
-| 78 | `serve`: this node was replaced or removed |
+| 70 | `serve`: the node has met a mistake in the program, and has ended at once. Its log says where. Start it again |
+| 78 | `serve`: this node was replaced or removed, or its data directory is a copy. Do not start it again as it is |
 | 130 | Ctrl-C, or a question was not answered with yes |
 """
 

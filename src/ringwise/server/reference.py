@@ -31,11 +31,6 @@ _DIFFERENT = (
 )  # fmt: skip
 # The page only names these.
 _WITHOUT_EFFECT = "asking", "client no-evict", "client no-touch", "client unpause", "latency history", "latency latest"
-_FOR_TOOLS = (
-    *("rw.backup", "rw.compact", "rw.dev", "rw.dump", "rw.dumpcopy", "rw.job", "rw.members", "rw.repair", "rw.replace"),
-    *("rw.restore", "rw.ring", "rw.xdump", "rw.xload", "rw.bucket", "rw.explain", "rw.hot"),
-    *("rw.load", "rw.place", "rw.undo"),
-)
 
 
 def reference() -> str:
@@ -58,9 +53,10 @@ def _lines() -> Iterator[str]:
     yield f"- {_names([*_WITHOUT_EFFECT])}: Accepted, but change nothing and show nothing."
     yield "\n### Commands that Redis 7.2 lacks\n"
     sentinel = [name for name in own if name.startswith("sentinel ")]
-    yield from (f"- `{name.upper()}`: {served[name].summary}." for name in own if name not in (*_FOR_TOOLS, *sentinel))
+    ours = [name for name in own if name.startswith("rw.")]
+    yield from (f"- `{name.upper()}`: {served[name].summary}." for name in own if name not in (*ours, *sentinel))
     yield f"- {_names(sentinel)}: See [Sentinel mode](../use/redis-clients.md#sentinel-mode)."
-    yield f"- {_names(sorted(_FOR_TOOLS))}: These serve [the command line](cli.md). `COMMAND DOCS` has their arguments.\n"
+    yield f"- {_names(ours)}: See [the commands of Ringwise](rw-commands.md).\n"
     refused = {f"{name} {each}": why for name, inner in SUBCOMMANDS.items() for each, why in inner.items()}
     refused |= {name: each.summary[len(REFUSED) :] for name, each in _by_name() if each.summary.startswith(REFUSED)}
     yield from _refused(NEVER | refused)
