@@ -46,7 +46,7 @@ def check_addresses(settings: Settings) -> None:
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether a listener on this host gets the connections to all addresses of the machine."""
+    """Returns whether the host is 0.0.0.0 or ::, on which a listener gets the connections to all addresses of the machine."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
@@ -54,7 +54,7 @@ def is_wildcard(host: str) -> bool:
 
 
 async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | None:
-    """Returns that of `own_host`, as soon as there is one. Returns None if `stop` is set before."""
+    """Waits until the host at which peers reach this node is known, and returns it. Returns None if `stop` is set first."""
     resolver = Resolver(asyncio.get_running_loop())
     search = asyncio.create_task(_search_own_host(settings, resolver))
     stopping = asyncio.create_task(stop.wait())
@@ -66,9 +66,10 @@ async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | No
 
 
 async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
-    """Tries `own_host` until it finds one.
+    """Returns the host at which peers reach this node, and retries for as long as there is no route to a seed.
 
-    A member does not wait for long: its seeds may be gone for good, and only a running node can recover the cluster (T8).
+    A node that is already a member ignores its seeds after MEMBER_WAIT_S. They may be gone for good, and only a running node
+    can recover the cluster (T8).
     """
     loop = asyncio.get_running_loop()
     is_told = False
@@ -86,10 +87,10 @@ async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
 
 
 async def own_host(settings: Settings, resolver: Resolver) -> str | None:
-    """Returns the host at which peers reach this node.
+    """Returns the host at which peers reach this node: that of `--advertise`, or else the first of `--host`.
 
-    Behind a wildcard, that is the address from which this machine reaches a seed, or else that of the machine's name. None if
-    there are seeds, but no route to any yet.
+    If the node listens on a wildcard address, it is the address from which this machine reaches a seed, or else the address
+    of the machine's name. The result is then None while there are seeds, but no route to any of them.
     """
     if settings.advertise is not None:
         return settings.advertise[0]
@@ -110,7 +111,10 @@ async def own_host(settings: Settings, resolver: Resolver) -> str | None:
 
 
 def member_of(settings: Settings, node: NodeId, host: str) -> Member:
-    """This node as the others are to know it. `host` is that of `own_host`. Raises StartError."""
+    """Returns the description of this node for the topology document, with the addresses that it advertises.
+
+    `host` is where its peers reach it. Raises StartError if an advertised port would be out of range.
+    """
     client_host, port = settings.advertise_clients or ("", None)
     shift = (port or settings.port) - settings.port
     http_port = settings.advertise_http_port or settings.http_port + shift
@@ -135,7 +139,11 @@ def member_of(settings: Settings, node: NodeId, host: str) -> Member:
 
 
 async def _sources(address: tuple[str, int], family: socket.AddressFamily, resolver: Resolver) -> list[str]:
-    """The addresses from which this machine would send to that one. To connect a datagram socket sends nothing."""
+    """Returns the local addresses from which this machine would send to `address`, or [] if the name is unknown or has no
+    route.
+
+    It finds them by connecting a datagram socket, which sends nothing.
+    """
     host, port = address
     try:
         targets = [each for each in await resolver.resolve(host) if family_of(each) == family]

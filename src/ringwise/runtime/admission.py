@@ -33,7 +33,9 @@ ADDRESS_PAUSE_MS = 1_000.0  # before this node proposes its new address again
 
 
 class Admission:
-    """The way of one node into its cluster. It ends early when `stop` is set."""
+    """Makes a starting node a member: it founds a cluster, joins one, or resumes its membership. It ends early when `stop` is
+    set.
+    """
 
     def __init__(self, node: Node, peers: Peers, turn: Turn, settings: Settings, stop: asyncio.Event) -> None:
         self.dials_members = node.topology.document is None  # a member first checks its seeds
@@ -44,7 +46,11 @@ class Admission:
         self._stop = stop
 
     async def run(self) -> None:
-        """Returns when the node is a member, and its disk says so; raises StartError."""
+        """Founds, joins or rejoins a cluster, and returns when the node is a member and has saved the topology.
+
+        It returns early if the node is stopped, was replaced, or runs on a copied directory. Raises StartError if the node is
+        refused.
+        """
         node = self._node
         settings = self._settings
         was_member = node.topology.document is not None
@@ -88,7 +94,10 @@ class Admission:
         await self._turn.ended()
 
     async def _wait_for_room(self) -> None:
-        """A node that has set its data aside asks for no place until the disk can take them again (T10)."""
+        """Waits until the disk has room to copy the node's data again, if healing has set its old data aside (T10).
+
+        Only then does the node ask to join.
+        """
         directory = self._settings.data_dir
         is_told = False
         while last_set_aside(directory) and not self._stop.is_set():
@@ -106,8 +115,12 @@ class Admission:
         self._node.conditions.clear("refill_lacks_room")
 
     async def _scout(self) -> list[Dialer]:
-        """Tries all recorded addresses, if this member is at a new one, and returns their dialers. Otherwise, the copies of a
-        whole cluster would find each other by their seeds, and never hear of their originals (T9)."""
+        """Contacts all member addresses in the stored topology, if this member has started at a new address, and returns
+        their dialers.
+
+        It waits until each has answered or failed, and returns [] if the member has not moved. Without this, the copies of a
+        whole cluster would find each other through their seeds, and never hear of their originals (T9).
+        """
         node = self._node
         members = self._node.topology.members
         recorded = {member.id: (member.host, member.peer_port) for member in members.values()}
@@ -124,7 +137,11 @@ class Admission:
         return scouts
 
     async def _wait_for_introduction(self, scouts: list[Dialer]) -> None:
-        """Waits while the scouts find members to which the seeds do not lead. Meanwhile, the commands of clients fail."""
+        """Waits while this moved node finds running members at the old addresses (`scouts`) to which its `--join` seeds do
+        not lead.
+
+        The node may then be a copy of a member's directory, so the commands of clients fail meanwhile (T9).
+        """
         node = self._node
         introduction = self._peers.introduction
         loop = asyncio.get_running_loop()
@@ -164,8 +181,11 @@ class Admission:
         )
 
     async def check_versions(self) -> None:
-        """Returns when the document of an old release has got a newer format. Raises StartError if a member still runs such a
-        release: it would take each refused link for a good one at first, and its clients would get errors (T6)."""
+        """Waits until the topology document has at least the format of the previous release.
+
+        Raises StartError if a member still runs an even older release. That member would at first take each refused link for
+        a good one, and its clients would get errors (T6).
+        """
         topology = self._node.topology
         while not self._stop.is_set() and topology.document is not None and topology.format < FORMAT_BEFORE:
             if older := topology.older_members(topology.document, FORMAT_BEFORE):
@@ -243,7 +263,7 @@ class Admission:
         return "DNS has not answered yet" if self._peers.resolver.is_overdue(seed.address[0]) else seed.failure
 
     def _check_refusals(self) -> None:
-        """Raises StartError if all other seeds belong to another cluster, for example."""
+        """Raises StartError if this node has refused every other seed, for example because they belong to another cluster."""
         others = [seed for seed in self._peers.seeds if seed.found != self._node.id]
         if others and all(seed.refusal for seed in others):
             address = address_text(others[0].address)
@@ -254,7 +274,10 @@ class Admission:
         return ", ".join(map(address_text, self._settings.seeds))
 
     def _update_address(self, document: Document) -> None:
-        """Proposes a topology with the address of this node, if the document has another. Raises ChangeRefused."""
+        """Proposes a topology with this node's current address, if the document has another address for it.
+
+        Raises ChangeRefused if the document cannot accept this node.
+        """
         if join(document, self._node.member) is not None:
             self._propose_address()
 

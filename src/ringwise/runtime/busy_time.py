@@ -21,17 +21,21 @@ class _Times(NamedTuple):
 
 
 class BusyTime:
-    """Has to be made and used on the thread of the event loop. It keeps a file open, so that it never lacks one."""
+    """Measures how long the process has computed or waited for a processor.
+
+    Create and use it on the thread of the event loop. It keeps its file open, so that it works when no file descriptor is
+    free.
+    """
 
     def __init__(self) -> None:
         self._file = os.open(_STATISTICS, os.O_RDONLY) if _STATISTICS.exists() else None
         self._last = self._read()
 
     def take_ms(self) -> float:
-        """Returns the busy time since the last call.
+        """Returns the milliseconds for which the process has computed, or waited for a processor, since the last call.
 
-        The other threads count, too, because the event loop sleeps while one of them has the interpreter lock. They are taken to
-        wait for a processor in the same proportion as the event loop.
+        The other threads count too, because the event loop sleeps while one of them has the interpreter lock. They are
+        assumed to wait for a processor in the same proportion as the event loop.
         """
         before = self._last
         self._last = self._read()

@@ -8,7 +8,10 @@ from pathlib import Path
 
 
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
-    """Yields the limits of memory, in bytes. Above `memory.high`, the kernel throttles the process, so that is one, too."""
+    """Yields each memory limit of this process's control groups, in bytes.
+
+    `memory.high` counts as a limit too, because the kernel throttles the process above it.
+    """
     for group in _groups("memory", root):
         for limit in _words(group, "memory.max", "memory.high", "memory.limit_in_bytes"):
             if limit.isdigit():
@@ -16,7 +19,7 @@ def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
 
 
 def core_limits(root: Path = Path("/")) -> Iterator[float]:
-    """In cores."""
+    """Yields each CPU quota of this process's control groups, as a number of cores."""
     for group in _groups("cpu", root):
         match _words(group, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"):
             case [quota, period] if quota.isdigit():  # no limit is "max", or -1
@@ -24,7 +27,10 @@ def core_limits(root: Path = Path("/")) -> Iterator[float]:
 
 
 def _groups(controller: str, root: Path) -> Iterator[Path]:
-    """The directory of the process's group, and those above it. A container may have only the last one, as its own."""
+    """Yields the directory of this process's control group for a controller, and the directories above it.
+
+    Some may not exist: a container may see only the root directory, which is then its own group.
+    """
     groups = root / "proc/self/cgroup"
     for line in os.fsdecode(groups.read_bytes()).splitlines() if groups.exists() else ():
         _, controllers, name = line.split(":", 2)

@@ -10,7 +10,9 @@ from ringwise.runtime.sockets import address_text
 
 
 class CopiedDirectory(StartError):
-    """Another start would be refused in the same way, so supervisors do not try one."""
+    """The node ends because its data directory is a copy. Another start would be refused too, so supervisors do not restart
+    it.
+    """
 
     code = 78  # EX_CONFIG
 
@@ -22,8 +24,12 @@ def refusal_of(
     document: Document | None,
     rival_address: tuple[str, int] | None = None,
 ) -> CopiedDirectory:
-    """`witness` is the name of the member that has refused this node. `rival_address` is where it knows another
-    directory of this member."""
+    """Returns the error that tells the operator that this node's directory is an outdated copy or a duplicate, and what to
+    do.
+
+    `witness` is the name of the member that has refused this node. `rival_address` is where that member knows another
+    directory of the same node to run.
+    """
     directory = settings.data_dir
     name = verdict.name
     rival = ""

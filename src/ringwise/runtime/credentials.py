@@ -26,10 +26,13 @@ _Read = tuple[list[str], list[str], list[bytes]]  # the lines of applications an
 
 
 class Credentials:
-    """What clients and peers have to show, and what this node shows."""
+    """The passwords and TLS certificates that clients and peers must show, and that this node shows."""
 
     def __init__(self, settings: Settings, host: str, make_worker: Callable[[], ThreadWorker]) -> None:
-        """Reads the files; raises StartError. `host` is the one that clients are told."""
+        """Reads the password and certificate files, and raises StartError if any is unusable.
+
+        `host` is the host that clients are told, for which the certificate should be valid.
+        """
         self._files = settings.password_file, settings.admin_password_file
         self._certificates = certificates = _certificates(settings, host)
         self.tls = certificates.clients if certificates is not None else None
@@ -42,19 +45,22 @@ class Credentials:
 
     @property
     def authenticator(self) -> Callable[[bool], Authenticator] | None:
-        """Makes the authenticator of a peer link, which gets whether this node dials. None without credentials."""
+        """Returns a function that makes the authenticator for a peer link, or None if the cluster has no credentials.
+
+        The function's argument says whether this node has dialled the link.
+        """
         if self._certificates is not None:
             return self._certificates.authenticator
         return (lambda dials: PasswordAuthenticator(self._peer_keys, dials=dials)) if self._peer_keys else None
 
     def watch(self, peers: Peers, conditions: Conditions) -> None:
-        """Looks at the certificates now, and then every minute."""
+        """Reloads changed certificates and checks their expiry, now and then every minute. Does nothing without TLS."""
         if self._certificates is not None:
             self._refresh_certificates(peers, conditions)
             asyncio.get_running_loop().call_later(CERTIFICATE_CHECK_S, self.watch, peers, conditions)
 
     def reload(self, peers: Peers, conditions: Conditions) -> None:
-        """Reads all files again."""
+        """Reads the certificate and password files again. If a file is unusable, the previous credentials stay in use."""
         log.info("reloading")
         self._refresh_certificates(peers, conditions)
         if self.passwords is not None:
@@ -69,17 +75,27 @@ class Credentials:
             peers.distrust()
 
     def _lines(self) -> tuple[list[str], list[str]]:
-        """Those of applications, and those of admins. Raises StartError."""
+        """Returns the lines of the password file, and those of the admin password file. Raises StartError if a file is
+        unusable.
+        """
         file, admin_file = self._files
         admin_lines = password_lines(admin_file, "--admin-password-file") if admin_file is not None else []
         return password_lines(file) if file is not None else [], admin_lines
 
     def _keys_of(self, lines: list[str], admin_lines: list[str]) -> list[bytes]:
-        """With TLS, peers prove themselves by their certificates. A peer can change the members, so it must be an admin."""
+        """Returns the keys with which peers prove that they know a password, or [] with TLS, where they show certificates
+        instead.
+
+        The keys come from the admin passwords if there are any, because a peer can change the members.
+        """
         return [peer_key(line) for line in admin_lines or lines] if self._certificates is None else []
 
     def _read_passwords(self) -> _Read:
-        """Runs in the thread of the password checks; raises StartError."""
+        """Reads the password files and installs their hashes. Returns the passwords, the admin passwords and the keys for
+        peers.
+
+        It runs in the thread of the password checks, and raises StartError if a file is unusable.
+        """
         assert self.passwords is not None
         lines, admin_lines = self._lines()
         self.passwords.set_hashes(lines, admin_lines)
@@ -104,7 +120,9 @@ class Credentials:
 
 
 def _certificates(settings: Settings, host: str) -> Certificates | None:
-    """None without TLS; raises StartError if a file is missing or unusable."""
+    """Loads the node's TLS certificates, or returns None if TLS is not configured. Raises StartError if a file is missing or
+    unusable.
+    """
     certificate = settings.tls_cert
     key = settings.tls_key
     authority = settings.tls_ca

@@ -26,7 +26,7 @@ WINDOW = 4_096
 
 
 class DatagramCipher:
-    """Encrypts with this node's key, and decrypts with the keys of its peers."""
+    """Encrypts gossip datagrams with this node's key, and decrypts those of its peers with their keys."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
@@ -35,7 +35,7 @@ class DatagramCipher:
         self.renew()
 
     def renew(self) -> None:
-        """Draws a new key, and drops the datagrams of each peer until its next Hello."""
+        """Draws a new key for this node, and rejects the datagrams of each peer until that peer sends a new Hello."""
         self.key = AESGCM.generate_key(KEY_BITS)
         self._cipher = AESGCM(self.key)
         for sender in self._senders.values():
@@ -50,14 +50,16 @@ class DatagramCipher:
             sender.is_trusted = True
 
     def encrypt(self, payload: bytes, receiver: NodeId) -> bytes:
-        """The datagram for one receiver."""
+        """Returns an encrypted and numbered datagram with the payload, which only the node `receiver` will accept."""
         self._last_number += 1
         number = self._last_number.to_bytes(NUMBER_BYTES, "big")
         head = self._node + number
         return head + self._cipher.encrypt(_nonce(number), payload, head + receiver)
 
     def decrypt(self, datagram: bytes) -> bytes | None:
-        """The payload, or None if the datagram has to be dropped."""
+        """Returns the payload of a datagram, or None if it is forged, repeated, too old, for another node, or from an
+        untrusted sender.
+        """
         head = datagram[:HEAD_BYTES]
         sender = self._senders.get(head[:NODE_ID_BYTES])
         if sender is None or not sender.is_trusted or len(datagram) < OVERHEAD_BYTES:
@@ -81,7 +83,9 @@ class _Sender:
         self._window = 0  # bit i stands for the number newest - i
 
     def accept(self, number: int) -> bool:
-        """Marks a number as arrived; False if it is repeated or too old."""
+        """Records that the datagram with this number has arrived. Returns False if the number has arrived before, or is too
+        old to tell.
+        """
         ahead = number - self._newest
         if ahead > 0:
             self._newest = number

@@ -38,7 +38,10 @@ _REMEDIES = {
 
 
 def start_error(error: Exception, directory: Path, name: str) -> StartError:
-    """An error of the data directory with its remedy. `name` is that of --name, or empty."""
+    """Converts an error from opening the data directory into a StartError that tells the operator what to do.
+
+    `name` is the value of `--name`, or empty.
+    """
     for number, remedy in _REMEDIES.items():
         if os.strerror(number).lower() in str(error).lower():  # uvloop writes it in lower case.
             return StartError(f"{error}: {remedy.format(directory)}")
@@ -55,9 +58,10 @@ def start_error(error: Exception, directory: Path, name: str) -> StartError:
 
 
 def check_engine_files(directory: Path) -> None:
-    """For a directory on which a node has run. Raises EngineDamaged and PermissionError.
+    """Checks the engines' files in a directory on which a node has run before.
 
-    RocksDB would make an empty database in the place of a missing one, and it opens most SSTables only when they are read.
+    Raises PermissionError if a file is unreadable, and EngineDamaged if the RocksDB database is missing. RocksDB itself would
+    create an empty database in its place, and opens most SSTables only when they are read.
     """
     for file in (*directory.glob(f"{LSM_DIRECTORY}/*"), *directory.glob(f"{BTREE_DIRECTORY}/*")):
         if not os.access(file, os.R_OK):
@@ -68,11 +72,11 @@ def check_engine_files(directory: Path) -> None:
 
 
 class DiskWatch:
-    """Names a slow disk, and keeps a reserve of space.
+    """Warns of a slow disk, and keeps a file of reserved space, which it deletes when the disk is full.
 
-    To delete data needs some room: FLUSHALL saves the topology, and writes range tombstones. So the reserve is given up when
-    the disk is full. A log that has failed does not use it, because it waits for much more room. A purge that has
-    failed gets half of it, because the log may still use that up.
+    Deleting data needs some room: FLUSHALL saves the topology, and writes range tombstones. A commit log that has failed does
+    not use the freed space, because it waits for much more room. A purge that has failed gets half of the reserve, because
+    the log may still use that up.
     """
 
     def __init__(self, disk: OsDisk, worker: Worker, conditions: Conditions) -> None:
@@ -84,7 +88,7 @@ class DiskWatch:
         self._timer: asyncio.TimerHandle | None = None
 
     def check(self) -> None:
-        """Checks now, and then every second until `stop`."""
+        """Updates the warning of a slow disk and the size of the reserve file, now and then every second until `stop`."""
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
         if self._disk.syncs.was_slow_since(time.monotonic() - SLOW_SHOWN_S):
             self._conditions.set(
@@ -103,12 +107,14 @@ class DiskWatch:
             self._worker.submit(partial(self._set_reserve, wanted), self._reserve_set)
 
     def stop(self) -> None:
-        """The reserve stays, because the disk may be full at the next start."""
+        """Stops the periodic checks. The reserve file stays, because the disk may be full at the next start."""
         if self._timer is not None:
             self._timer.cancel()
 
     def _set_reserve(self, wanted: int) -> int:
-        """Returns its bytes."""
+        """Resizes the reserve file to `wanted` bytes, deleting it for 0, and returns its size. It does not grow on a nearly
+        full disk.
+        """
         file = self._disk.path / RESERVE_FILE
         if not wanted:
             file.unlink(missing_ok=True)

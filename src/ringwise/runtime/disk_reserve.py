@@ -35,7 +35,9 @@ STEP_BYTES_MIN = 64 * 1024
 
 
 def compaction_room(settings: Settings) -> int | None:
-    """Returns the bytes of the reserve into which the engines fit their compactions, or None if the disk has no known size."""
+    """Returns how many bytes of the disk's reserve this node's compactions may use, or None if the size of the disk is
+    unknown.
+    """
     if settings.reserve_mb is not None:
         reserve_bytes = settings.reserve_mb * MEBIBYTE
     elif total_bytes := shutil.disk_usage(settings.data_dir).total:
@@ -54,7 +56,10 @@ class _Measurement(NamedTuple):
 
 
 class ReserveWatch:
-    """Measures more often as the room shrinks. Its worker has to be its own, so that no compaction delays it."""
+    """Measures the disk's free space and the reserve that the node needs there, more often as the room shrinks.
+
+    It needs a worker of its own, so that no compaction delays a measurement.
+    """
 
     def __init__(
         self,
@@ -79,11 +84,14 @@ class ReserveWatch:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Measures once before it returns, so that a full node takes no growth after a restart. Call it in a turn."""
+        """Starts the periodic measurements. Call it in a turn.
+
+        The first measurement ends before it returns, so that a node with a full disk accepts no more data after a restart.
+        """
         self._measured(self._job()())
 
     async def close(self) -> None:
-        """Waits for the measurement that is under way, which uses the engine."""
+        """Stops measuring, and waits for a measurement that is under way, since that uses the engine."""
         self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -117,9 +125,9 @@ class ReserveWatch:
         return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
 
     def _measure_exactly(self) -> tuple[int, int]:
-        """Returns the free space, and the bytes that running flushes and compactions have already taken from it.
+        """Returns the free bytes of the disk, and the bytes that running flushes and compactions have already written.
 
-        It lists the files and may wait for the disk, so it is only for a disk whose room is short.
+        It lists the files and may wait for the disk, so it is used only when room is short.
         """
         engine = self._engine
         disk = self._disk
@@ -149,7 +157,10 @@ class ReserveWatch:
         return self._flushed.erasures != last.erasures
 
     def _judge(self, last: _Measurement) -> None:
-        """Acts on the last measurement, together with the writes since its start."""
+        """Estimates the disk's room from the last measurement and the bytes logged since, and tells the node and the store.
+
+        The store then frees space if necessary. The estimate is repeated when the log has grown by a share of the room.
+        """
         if self._is_stopped:
             return
         store = self._store

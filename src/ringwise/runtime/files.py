@@ -30,7 +30,9 @@ class FileLimits(NamedTuple):
 
 
 def divide_files(limit: int) -> FileLimits:
-    """Divides the files of the process; raises StartError if there are too few."""
+    """Divides the process's limit of open files among Redis clients, HTTP clients and the engine. Raises StartError if it is
+    too low.
+    """
     engine = min(ENGINE_MAX, max(ENGINE_MIN, limit // 8))
     http = min(HTTP_MAX, max(HTTP_MIN, limit // 16))
     clients = min(CLIENTS_MAX, limit - OWN_FILES - engine - http)
@@ -41,7 +43,7 @@ def divide_files(limit: int) -> FileLimits:
 
 
 def raise_file_limit() -> int:
-    """Raises the limit as far as the system allows, and returns it."""
+    """Raises the process's limit of open files as far as the system allows, and returns the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = hard if hard != resource.RLIM_INFINITY else 1 << 20
     while soft != resource.RLIM_INFINITY and wanted > soft:

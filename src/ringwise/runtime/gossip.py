@@ -23,7 +23,7 @@ READS_MAX = 64  # in one event; the other datagrams wait in the socket's buffer,
 
 
 class GossipSocket:
-    """The socket, open from `listen` to `close`."""
+    """The UDP socket that sends and receives a node's gossip datagrams. It is open from `listen` to `close`."""
 
     def __init__(
         self,
@@ -35,8 +35,11 @@ class GossipSocket:
         cipher: DatagramCipher | None = None,
         port_offset: Callable[[bytes], int] = lambda _: 0,
     ) -> None:
-        """`partition`: what `ringwise dev partition` cuts off now, one of `peers.DIRECTIONS`. `port_offset` is added to the
-        peer port of a member."""
+        """Prepares the socket, without opening it.
+
+        `partition` returns the direction that `ringwise dev partition` currently cuts off: one of `peers.DIRECTIONS`, or "".
+        `port_offset` returns what to add to a member's peer port.
+        """
         self._port_offset = port_offset
         self.failed = 0  # datagrams that made the handler fail
         self.sent = 0
@@ -50,7 +53,7 @@ class GossipSocket:
         self._socket: socket.socket | None = None
 
     async def listen(self, address: tuple[str, int]) -> None:
-        """Opens the port; raises OSError."""
+        """Binds the UDP socket to the address, and starts to read datagrams. Raises OSError if that fails."""
         host, port = address
         first = listening_addresses(host)[0]
         self._socket = sock = socket.socket(family_of(first), socket.SOCK_DGRAM)
@@ -70,7 +73,9 @@ class GossipSocket:
             sock.close()
 
     def flush(self) -> None:
-        """Sends the datagrams that wait in the handler."""
+        """Sends the datagrams that the gossip protocol has queued, encrypted if there is a cipher. Any that cannot be sent
+        are dropped.
+        """
         if not self._handler.datagrams:
             return
         datagrams = self._handler.datagrams[:]
@@ -116,5 +121,7 @@ class GossipSocket:
                 self.failed += 1
 
     def _address_of(self, host: str, family: socket.AddressFamily) -> str | None:
-        """Returns the last address of a host, or None if none of this family is known yet."""
+        """Returns a cached IP address of the host in this address family, or None if none is known yet. It never waits for
+        DNS.
+        """
         return next((each for each in self._resolver.known(host) if family_of(each) == family), None)

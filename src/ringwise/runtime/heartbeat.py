@@ -22,7 +22,7 @@ BEATS_PER_TIMEOUT = 4  # systemd's watchdog then tolerates a few that are late o
 
 
 def beat_for_systemd() -> None:
-    """Sends heartbeats for as long as the event loop runs, if the unit has `WatchdogSec=` and this is its main process."""
+    """Starts to send heartbeats to systemd from the event loop, if the unit has `WatchdogSec=` and this is its main process."""
     address = systemd.notify_address()
     timeout_s = systemd.watchdog_timeout_s()
     if address and timeout_s:
@@ -32,7 +32,9 @@ def beat_for_systemd() -> None:
 
 
 def beat_for_supervisor() -> None:
-    """Sends heartbeats for as long as the event loop runs. A supervisor that wants them gives its child a socket as stdin."""
+    """Starts to send heartbeats to the supervisor from the event loop, if stdin is a socket, which is how a supervisor asks
+    for them.
+    """
     stdin = sys.stdin.fileno()
     if stat.S_ISSOCK(os.fstat(stdin).st_mode):
         _beat(socket.socket(fileno=os.dup(stdin)), b".", "", SUPERVISOR_INTERVAL_S)

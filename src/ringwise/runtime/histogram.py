@@ -19,11 +19,13 @@ class Histogram:
         self.sum_s = 0.0
 
     def add(self, duration_s: float, count: float = 1.0) -> None:
-        """Counts `count` equal durations."""
+        """Adds a duration in seconds to the histogram, `count` times."""
         self._counts[bisect_left(BOUNDS_S, duration_s)] += count
         self.sum_s += duration_s * count
 
     def buckets(self) -> list[tuple[str, float]]:
-        """For each upper bound, the number of durations up to it; "+Inf" counts all."""
+        """Returns each upper bound in seconds, as text, with the number of durations up to it. The last bound is "+Inf", and
+        counts all.
+        """
         bounds = [*map(repr, BOUNDS_S), "+Inf"]
         return list(zip(bounds, accumulate(self._counts), strict=True))

@@ -52,6 +52,8 @@ CONGESTED_PAUSE_S = 0.01
 
 @dataclass(frozen=True, slots=True)
 class Limits:
+    """The limits of the HTTP port on connections, sizes, memory and time."""
+
     connections_max: int = 1000  # some 20 KiB each; HTTP clients pool connections, and the Redis port allows more
     head_bytes_max: int = 96 * 1024  # one request's line and headers; a context may take 8 KiB of it
     line_bytes_max: int = 64 * 1024  # the longest key, with three bytes for each of its own, and a context
@@ -76,7 +78,7 @@ LIMITS = Limits()
 
 
 class _Connection(web.RequestHandler):
-    """aiohttp's protocol, with JSON bodies for its own errors, and with further limits."""
+    """One HTTP connection: aiohttp's protocol, with JSON bodies for its own errors, and with further limits."""
 
     __slots__ = ("_pending_bytes", "_server", "opened_ms")
 
@@ -122,7 +124,9 @@ class _Connection(web.RequestHandler):
         return self.transport is None or self.transport.is_closing()
 
     def _check_pending(self, size: int) -> None:
-        """Ends a connection that sends an endless head, or many requests without waiting for answers."""
+        """Counts `size` received bytes, and closes the connection if a request's head is too long, or too much is pipelined
+        behind a request.
+        """
         waits = not self._request_count or (self._waiter is not None and not self._waiter.done())
         request = self._current_request
         busy = not waits and request is not None and request.content.is_eof()
@@ -144,7 +148,11 @@ class _Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """For input that is no HTTP, and for mistakes of this program. Both end the connection."""
+        """Returns a JSON error response that closes the connection: 400 or 431 for malformed HTTP, and 500 for a bug, which
+        is logged.
+
+        Raises ConnectionError instead if the client is gone, or part of an answer has already been sent.
+        """
         if isinstance(exc, ConnectionError) and self.has_closed():
             raise exc  # The client is gone, and aiohttp ends its connection without a word.
         if isinstance(exc, HttpProcessingError):
@@ -190,7 +198,7 @@ class _Server(web.Server):
 
 
 class HttpServer:
-    """Listens, answers, and closes its connections when the node stops. `registry` has the metrics, `clients` the passwords."""
+    """Serves the HTTP API of a node. `registry` has the metrics, and `clients` has the passwords."""
 
     def __init__(
         self,
@@ -233,7 +241,7 @@ class HttpServer:
         turn.call_after_pauses(self._accept_waiting)
 
     async def listen(self, host: str, port: int, *, shared: bool = False) -> None:
-        """Opens a port; raises OSError. A `shared` port may be open in other processes, too."""
+        """Starts to accept HTTP connections on a port, or raises OSError. A `shared` port may be open in other processes too."""
         for listener in open_listeners(host, port, shared=shared):
             self._listeners.append(listener)
             self._resume_accepting(listener)
@@ -243,7 +251,10 @@ class HttpServer:
             self._accept(listener)
 
     def _accept(self, listener: socket.socket) -> None:
-        """A server of the event loop would take one connection in each turn, which is too few when turns are long."""
+        """Accepts a batch of waiting connections, and starts a task to set up each.
+
+        A server of the event loop would accept only one connection in each turn, which is too few when turns are long.
+        """
         self._turn.enter()
         for accepted in self._acceptor.accept_some(listener, self._node.now.now_ms):
             self._handshakes.add(task := self.loop.create_task(self._connect(accepted)))
@@ -267,7 +278,9 @@ class HttpServer:
             self.loop.add_reader(listener, self._accept, listener)
 
     async def drain(self, timeout_s: float) -> None:
-        """Refuses new requests, and waits for the answers to the others, at most `timeout_s`."""
+        """Closes the listeners and refuses new requests. Then waits at most `timeout_s` until the running requests are
+        answered.
+        """
         self._stopping = True
         while self._listeners:
             self.loop.remove_reader(listener := self._listeners.pop())
@@ -281,7 +294,10 @@ class HttpServer:
         return "this node is stopping" if self._stopping else None
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """One request, from its head to the last byte of its answer."""
+        """Serves one HTTP request: checks the login, reads the body, runs the request, and sends the answer.
+
+        A refusal is sent as an error response. If the client does not read the answer in time, its connection is aborted.
+        """
         memory = _Memory(self)
         began_s = time.monotonic()
         try:
@@ -320,7 +336,11 @@ class HttpServer:
             memory.release()
 
     async def _answer_about_keys(self, connection: _Connection, match: Match, rights: Rights) -> Answer:
-        """Waits for a permit (B7), and answers. It ends the connection instead if the request is an abandoned write (R22)."""
+        """Waits for a permit from admission control (B7), and then runs a request on keys and returns its answer.
+
+        If the request is a write that its client may have given up, it closes the connection and raises ConnectionResetError
+        instead (R22).
+        """
         patience = Patience(self._node, connection.opened_ms, connection.has_closed)
         permit = _Permit(self, match, patience)
         try:
@@ -336,7 +356,11 @@ class HttpServer:
             permit.leave()
 
     async def _log_in(self, request: web.BaseRequest) -> Rights:
-        """Checks the password; raises Refusal. A load balancer needs none on the paths that are open to it, and is nobody."""
+        """Returns the rights of the request's user, or raises Refusal if a needed password is missing or wrong, or cannot be
+        checked now.
+
+        Paths that are open to load balancers need no password, and then get the rights OF_NOBODY.
+        """
         node = self._node
         clients = self._clients
         document = self._node.topology.document
@@ -363,7 +387,11 @@ class HttpServer:
         raise unauthorized("the user or the password is wrong")
 
     async def _body(self, request: web.BaseRequest, limit: int, memory: _Memory) -> bytes:
-        """The whole body; raises Refusal if it is too large or too slow."""
+        """Reads and returns the whole body of a request, and charges it to `memory`.
+
+        Raises Refusal if the body has more than `limit` bytes, arrives too slowly, is malformed, or does not fit into the
+        memory for requests.
+        """
         expects = request.headers.get("Expect", "").strip().lower()
         if expects == "100-continue":
             await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -392,7 +420,7 @@ class HttpServer:
 
 
 class _Permit:
-    """Stands for one request in admission control (B7)."""
+    """Represents one HTTP request in admission control, which limits how many requests run at once (B7)."""
 
     __slots__ = ("_admitted", "_match", "_server", "patience")
 
@@ -407,7 +435,11 @@ class _Permit:
         return self._server._admission.enter(self)
 
     async def wait(self) -> None:
-        """If the client leaves, aiohttp cancels the wait. The request goes on waiting, as the commands of a connection do."""
+        """Waits until admission control admits the request, or drops it.
+
+        If the client disconnects, aiohttp cancels the wait. Admission control is then told, and the request goes on waiting,
+        as the commands of a Redis connection do.
+        """
         self._admitted = self._server.loop.create_future()
         try:
             await asyncio.shield(self._admitted)
@@ -434,7 +466,7 @@ class _Permit:
 
 
 class _Memory:
-    """One request's part of the memory that all requests share."""
+    """Accounts for one HTTP request's share of the memory that all requests may use."""
 
     __slots__ = ("_bytes", "_server", "_since_s", "deadline")
 
@@ -445,7 +477,12 @@ class _Memory:
         self.deadline: asyncio.Timeout | None = None  # of the body
 
     def reserve(self, size: int, *, may_refuse: bool = True) -> None:
-        """Raises Refusal if there is no room. The answer to a write must not be refused: 503 says that nothing was applied."""
+        """Charges `size` more bytes to this request. If there is no room, it first cuts off other bodies that have been
+        arriving for long.
+
+        If that is not enough, it raises Refusal (503), unless `may_refuse` is False. The answer to a write must not be
+        refused, because 503 says that nothing was applied.
+        """
         server = self._server
         while not self._has_room(size):
             slowest = next(iter(server._arriving_bodies), self)
@@ -458,13 +495,21 @@ class _Memory:
         self._bytes += size
 
     def _has_room(self, size: int) -> bool:
-        """Large requests keep out no small ones. And one that is nearly alone may be of any size, as many siblings are."""
+        """Returns whether this request may take `size` more bytes.
+
+        Beyond the shared limit, a small request still may, so that large requests cannot keep it out. So may a request that
+        is nearly alone, since a key with many siblings can have an answer of any size.
+        """
         taken = self._server._memory_bytes
         limit = self._server.limits.memory_bytes_max
         return taken + size <= limit or self._bytes + size <= SMALL_BODY_BYTES or taken - self._bytes <= limit // 16
 
     def _cut_off(self) -> bool:
-        """Ends this body now, if it has been arriving for long enough."""
+        """Makes the reading of this request's body time out now, and frees its memory, if it has been arriving for
+        `body_yields_s`.
+
+        Returns whether it did so.
+        """
         server = self._server
         now_s = server.loop.time()
         if self.deadline is None or now_s - self._since_s < server.limits.body_yields_s:
@@ -496,7 +541,7 @@ def _overloaded(message: str) -> Refusal:
 
 
 def _bare(refusal: Refusal) -> bytes:
-    """The bytes of an answer, for connections that aiohttp does not handle."""
+    """Returns a refusal as the raw bytes of an HTTP response, for connections that aiohttp does not handle."""
     answer = refusal.answer()
     headers = {**answer.headers, "Content-Type": answer.content_type, "Connection": "close"}
     lines = [f"HTTP/1.1 {answer.status} {HTTPStatus(answer.status).phrase}", f"Content-Length: {len(answer.body)}"]

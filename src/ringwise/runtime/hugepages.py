@@ -34,7 +34,7 @@ _MADV_COLLAPSE = 25
 
 
 def available() -> bool:
-    """Whether this machine gives huge pages to programs that ask for them."""
+    """Returns whether this machine gives transparent huge pages to programs that ask for them."""
     try:
         return "[never]" not in _ENABLED.read_text()
     except OSError:
@@ -42,7 +42,10 @@ def available() -> bool:
 
 
 def candidates(maps: str) -> Iterator[int]:
-    """The addresses of all aligned 2 MiB in private, writable memory that maps no file. `maps`: the text of /proc/self/maps."""
+    """Yields the address of each aligned 2 MiB block in the process's private, writable memory that maps no file.
+
+    `maps` is the text of /proc/self/maps.
+    """
     start = end = 0
     for line in [*maps.splitlines(), ""]:
         fields = line.split()
@@ -56,10 +59,13 @@ def candidates(maps: str) -> Iterator[int]:
 
 
 class HugePages:
-    """A thread that collapses the full ranges of this process's memory, from `start` to `stop`."""
+    """Runs a thread, from `start` to `stop`, that turns nearly full 2 MiB ranges of this process's memory into huge pages."""
 
     def __init__(self, is_useless: Callable[[], bool] = lambda: False) -> None:
-        """It rests while `is_useless`: large values gain nothing, and to copy them all holds up the page faults of the node."""
+        """Prepares the thread, without starting it. The thread makes no huge pages while `is_useless` returns True.
+
+        That is meant for large values: they gain nothing, and copying them all holds up the node's page faults.
+        """
         self._is_useless = is_useless
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._resident_pages = (ctypes.c_ubyte * (HUGE_BYTES // PAGE_BYTES))()
@@ -76,7 +82,10 @@ class HugePages:
             self._thread.join()
 
     def collapse(self) -> int:
-        """Searches the memory once; returns the number of huge pages that it found or made."""
+        """Turns each nearly full 2 MiB range of the process's memory into a huge page, and pauses after each copy.
+
+        Returns the number of huge pages that it has found or made.
+        """
         count = 0
         for address in candidates(Path("/proc/self/maps").read_text()):
             if self._stopped.is_set() or self._is_useless():
@@ -90,7 +99,9 @@ class HugePages:
         return count
 
     def _resident_share(self, address: int) -> float:
-        """The share of its small pages that are in memory."""
+        """Returns the share, from 0 to 1, of the 2 MiB at `address` that is in physical memory. It is 0 if the range is not
+        mapped.
+        """
         if self._libc.mincore(ctypes.c_void_p(address), ctypes.c_size_t(HUGE_BYTES), self._resident_pages):
             return 0.0
         return bytes(self._resident_pages).count(1) / len(self._resident_pages)

@@ -40,7 +40,9 @@ _ONE = ctypes.c_long(1)
 
 
 class _Context:
-    """The kernel's queue, for one sync at a time. It lasts as long as the process. All methods raise OSError."""
+    """A context of Linux's asynchronous I/O, for one sync at a time. It lasts as long as the process. Its methods raise
+    OSError.
+    """
 
     def __init__(self, syscall: Callable[..., int] | None) -> None:
         calls = _CALLS.get(os.uname().machine)
@@ -62,7 +64,9 @@ class _Context:
             raise _error(ctypes.get_errno())
 
     def take_result(self) -> OSError | None:
-        """Returns the error of the sync, or None. Call it when the eventfd is readable."""
+        """Collects the finished sync from the kernel, and returns its error, or None for success. Call it when the eventfd is
+        readable.
+        """
         os.eventfd_read(self.eventfd)
         if self._syscall(self._calls.io_getevents, self._id, _ONE, _ONE, self._event, None) != 1:
             raise _error(ctypes.get_errno())
@@ -75,7 +79,7 @@ def _error(number: int) -> OSError:
 
 
 class KernelSync:
-    """Runs the syncs of one commit log. The end of a sync is an input of a turn."""
+    """Syncs the files of one commit log with Linux's asynchronous I/O, and reports the end of each sync on the event loop."""
 
     def __init__(
         self,
@@ -84,7 +88,9 @@ class KernelSync:
         fail: Callable[[BaseException], None],
         syscall: Callable[..., int] | None = None,
     ) -> None:
-        """`syscall` replaces that of the C library, for a simulated kernel."""
+        """Prepares the object; asynchronous I/O is set up only at the first sync. `syscall` replaces the C library's, for a
+        simulated kernel.
+        """
         self._syscall = syscall
         self._loop = loop
         self._enter_turn = enter_turn
@@ -95,7 +101,11 @@ class KernelSync:
         self._ended = asyncio.Event()  # for `close`
 
     def start(self, file: File, done: SyncDone) -> bool:
-        """Returns False if the sync has not begun, as on another system or in a sandbox. Then a worker has to run it."""
+        """Asks the kernel to sync the file, and returns True. `done` is then called in a later turn, with the error or None.
+
+        Returns False if the sync could not begin, as on another system or in a sandbox. The caller must then sync in a worker
+        thread.
+        """
         assert self._running is None, "a log has one sync under way"
         if self._is_off or not isinstance(file, OsFile):
             return False
@@ -126,7 +136,7 @@ class KernelSync:
             self._ended.set()
 
     async def close(self) -> None:
-        """Waits for the sync that is under way, because a later one would not repeat its error."""
+        """Stops taking syncs, and waits for the sync that is under way, because a later sync would not report its error again."""
         self._is_off = True
         if self._running is not None:
             await self._ended.wait()

@@ -18,8 +18,11 @@ _MADV_POPULATE_WRITE = 23
 
 
 class Pace:
-    """After a large write, the next one waits as long as this one has kept the owners busy. Meanwhile they flush it, and a
-    small request does not meet a copy on each of them."""
+    """Spaces out large writes: after each, the next waits for as long as the first has kept the node congested, up to
+    REST_MS_MAX.
+
+    Meanwhile the owners flush the value, and a small request does not have to wait for a large copy on each of them.
+    """
 
     def __init__(self) -> None:
         self._began_ms: float | None = None  # of a write that is under way
@@ -30,7 +33,10 @@ class Pace:
             self._began_ms = now_ms
 
     def holds_back(self, is_congested: bool, now_ms: float) -> bool:
-        """Whether clients that send much have to wait."""
+        """Returns whether clients that send much must wait: the node is congested, or rests after a large write.
+
+        The rest begins with the first call that finds the congestion of such a write over.
+        """
         if self._began_ms is not None and not is_congested:
             self._rests_until_ms = now_ms + min(now_ms - self._began_ms, REST_MS_MAX)
             self._began_ms = None
@@ -42,9 +48,11 @@ class Pace:
 
 
 class HeapReserve:
-    """Room for the copies of large values. glibc would ask the system for new pages each time, and to touch these can take ten
-    times as long as the copy. So from the first such value on, the heap keeps what is freed, and a thread touches the next
-    free part of it, outside the interpreter lock. Without glibc, nothing happens."""
+    """Keeps free heap memory mapped and ready for the copies of large values. Without glibc, it does nothing.
+
+    glibc would ask the system for new pages each time, and touching these can take ten times as long as the copy. So from the
+    first large value on, the heap keeps what is freed, and a thread touches its next free part, outside the interpreter lock.
+    """
 
     def __init__(self) -> None:
         self._libc = ctypes.CDLL(None)
@@ -52,7 +60,10 @@ class HeapReserve:
         self._thread: threading.Thread | None = None
 
     def want(self) -> None:
-        """A large value comes, or has just taken its room."""
+        """Wakes the thread that prepares free heap memory, because a large value is arriving or has just used some up.
+
+        The first call tunes glibc's allocator, and starts the thread.
+        """
         if self._thread is None and hasattr(self._libc, "mallopt"):
             for size in _HEAP_BLOCK_BYTES:
                 self._libc.mallopt(_M_MMAP_THRESHOLD, size)
@@ -67,7 +78,11 @@ class HeapReserve:
             self.fill()
 
     def fill(self) -> None:
-        """The block is freed first, so that the node can use it meanwhile. The system changes no byte that is in use."""
+        """Makes the kernel back about RESERVE_BYTES of free heap with real pages, so that later copies meet no page faults.
+
+        It finds the range by allocating a block, which it frees at once so that the node can use it meanwhile. No byte that
+        is in use changes.
+        """
         libc = self._libc
         address = ctypes.c_void_p
         size = ctypes.c_size_t

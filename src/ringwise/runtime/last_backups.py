@@ -18,7 +18,10 @@ FILE = "last-backups"
 
 
 def read_last_backups(data_dir: Path) -> LastBackups:
-    """A file that cannot be read counts as no backup, and does not keep the node from starting."""
+    """Returns the times of the last backups from the node's file.
+
+    A missing or unreadable file counts as no backup, so that it cannot keep the node from starting.
+    """
     try:
         return msgspec.json.decode((data_dir / FILE).read_bytes(), type=LastBackups)
     except FileNotFoundError:
@@ -29,7 +32,7 @@ def read_last_backups(data_dir: Path) -> LastBackups:
 
 
 def write_last_backups(data_dir: Path, times: LastBackups) -> None:
-    """Replaces the file atomically. Raises OSError."""
+    """Stores the times of the last backups durably, by replacing the node's file atomically. Raises OSError if that fails."""
     temporary = data_dir / f"{FILE}.tmp"
     temporary.write_bytes(msgspec.json.encode(times))
     sync_path(temporary)

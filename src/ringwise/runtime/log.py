@@ -34,7 +34,7 @@ class _Formatter(logging.Formatter):
 
 
 def set_up(node: str) -> None:
-    """Writes the log of this process to stderr, under the name of its node."""
+    """Directs the log of this process to stderr, with the name of its node in each line."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Formatter(node))
     _logger.handlers[:] = [handler]
@@ -51,12 +51,15 @@ def warning(event: str, **fields: object) -> None:
 
 
 def error(event: str, cause: BaseException | None = None, **fields: object) -> None:
-    """`cause` adds its traceback: use it for mistakes of the program."""
+    """Logs an event at the level `error`. `cause` adds its traceback, and is meant for bugs of the program."""
     _logger.error(_text(event, fields), exc_info=cause)
 
 
 def audit(event: str, **fields: object) -> None:
-    """Returns when the line is written, or when it is queued if stderr has stalled. Raises Overloaded if it was dropped."""
+    """Logs an event for the audit trail, and waits briefly until the line is written, unless stderr has stalled.
+
+    Raises Overloaded if the line was dropped, because the queue of stderr is full.
+    """
     if (queue := queue_of_stderr()) is None:
         info(event, **fields)
         return
@@ -100,7 +103,7 @@ class ConditionLog:
         self._logged_conditions: dict[str, Condition] = {}
 
     def update(self) -> None:
-        """Logs the changes since the last call."""
+        """Logs the node's conditions that have appeared, changed or ended since the last call."""
         if self._conditions.changed.count == self._revision:
             return
         self._revision = self._conditions.changed.count

@@ -20,12 +20,15 @@ _M_ARENA_MAX = -8  # of glibc's mallopt
 
 
 def resident_bytes() -> int:
-    """The memory that the process uses now; raises OSError if the system is not Linux."""
+    """Returns the resident memory of this process in bytes. Raises OSError on other systems than Linux."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE_BYTES
 
 
 def usage() -> Usage:
-    """Memory and processor time, for INFO; takes some ten microseconds. If the present memory is unknown, it is the peak."""
+    """Returns the process's memory and processor time for INFO, which takes about ten microseconds.
+
+    If the current memory cannot be read, the peak is reported in its place.
+    """
     resources = resource.getrusage(resource.RUSAGE_SELF)
     peak = resources.ru_maxrss * _PEAK_UNIT
     try:
@@ -36,18 +39,21 @@ def usage() -> Usage:
 
 
 def share_one_heap() -> None:
-    """Call it before threads start. glibc gives each one a heap of its own, which keeps what was freed in it. All workers put
-    blocks into RocksDB's cache, so together they would hold several times its size."""
+    """Makes all threads share one heap of glibc. Call it before any thread starts.
+
+    By default, each thread has its own heap, which keeps what was freed in it. All workers put blocks into RocksDB's cache,
+    so together they would hold several times its size.
+    """
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         mallopt(_M_ARENA_MAX, 1)
 
 
 def tune_garbage_collector() -> None:
-    """Call it once, when the node is ready.
+    """Exempts all existing objects from Python's garbage collector, and makes collections rare. Call it once, when the node
+    is ready.
 
-    The objects of that moment (modules, tables, the replayed log) live as long as the process, so the collector skips them. A
-    full collection over millions of records would hold the event loop for a second. The hot path makes no cycles that need
-    one, so young objects are rarely examined, and old ones hardly ever.
+    The objects of that moment (modules, tables, the replayed log) live as long as the process. A full collection over
+    millions of records would hold the event loop for a second, and the hot path makes no cycles that would need one.
     """
     gc.collect()
     gc.freeze()
@@ -55,6 +61,6 @@ def tune_garbage_collector() -> None:
 
 
 def keep_shrinking_pools() -> None:
-    """Gives back what a burst of scripts has taken, for as long as the event loop runs."""
+    """Frees the idle resources that a burst of Lua scripts has left in their pool, now and then every SHRINK_EVERY_S."""
     shrink_pool()
     asyncio.get_running_loop().call_later(SHRINK_EVERY_S, keep_shrinking_pools)

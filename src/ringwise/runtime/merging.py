@@ -33,16 +33,16 @@ _decoder = msgspec.msgpack.Decoder(tuple[bool, bytes])
 
 
 class MergeFailed(Exception):
-    """The message says why there is no merged value."""
+    """A merge function has produced no value. The message says why."""
 
 
 def installed_functions() -> list[str]:
-    """The names of the merge functions that are installed."""
+    """Returns the sorted names of the merge functions that installed packages provide."""
     return sorted({entry_point.name for entry_point in entry_points(group=GROUP)})
 
 
 class MergeProcess:
-    """The separate process, which is started when it is needed. Its methods block, and are called by one thread."""
+    """Runs merge functions in a subprocess, which it starts on demand. Its methods block, and must be called by one thread."""
 
     def __init__(self, timeout_s: float = MERGE_TIMEOUT_S) -> None:
         self._timeout_s = timeout_s
@@ -50,14 +50,17 @@ class MergeProcess:
         self._loaded_functions: set[str] = set()
 
     def merge(self, name: str, values: Sequence[bytes]) -> bytes:
-        """The merged value; raises MergeFailed."""
+        """Runs the named merge function on the values of siblings, and returns the merged value.
+
+        Raises MergeFailed if the function cannot be loaded, fails, or takes too long.
+        """
         if name not in self._loaded_functions:
             self._request("load", name, [], LOAD_TIMEOUT_S)
             self._loaded_functions.add(name)
         return self._request("merge", name, values, self._timeout_s)
 
     def close(self) -> None:
-        """Ends the process."""
+        """Kills the subprocess, if it runs. The next merge starts a new subprocess."""
         process = self._process
         self._process = None
         self._loaded_functions.clear()
@@ -86,7 +89,11 @@ class MergeProcess:
 
 
 def _exchange(process: subprocess.Popen[bytes], request: bytes, timeout_s: float) -> tuple[bool, bytes]:
-    """Sends a request and reads the reply: whether it succeeded, and the value or the error. Raises TimeoutError."""
+    """Sends a request to the merge subprocess, and returns its reply: whether it succeeded, and the value or the error's
+    text.
+
+    Raises TimeoutError after `timeout_s`, and EOFError if the subprocess closes its output or its reply is too long.
+    """
     assert process.stdin is not None and process.stdout is not None
     deadline_s = time.monotonic() + timeout_s
     unsent = memoryview(len(request).to_bytes(4, "big") + request)
@@ -125,7 +132,10 @@ class Merger:
         self._process = MergeProcess()
 
     def run(self, name: str, values: Sequence[bytes], done: Callable[[bytes | str], None]) -> None:
-        """Calls `done` in a later turn, with the merged value, or with the reason as a text if there is none."""
+        """Runs the named merge function on the values in the background.
+
+        Calls `done` in a later turn, with the merged value as bytes, or with the reason for a failure as a str.
+        """
 
         def deliver(result: bytes | BaseException) -> None:
             if isinstance(result, MergeFailed):

@@ -22,6 +22,8 @@ FRESH_FOR_MEMBER_S = 0.05  # each member costs the node a few milliseconds, so a
 
 
 class Overview:
+    """Provides the overview of the cluster for the live page, and caches it briefly for each user."""
+
     def __init__(self, loop: asyncio.AbstractEventLoop, node: Node, tls_ca: Path | None, gather: Gather) -> None:
         self._loop = loop
         self._node = node
@@ -30,7 +32,10 @@ class Overview:
         self._last: dict[Rights, asyncio.Task[bytes | str]] = {}
 
     async def __call__(self, rights: Rights, password: str | None) -> bytes:
-        """As JSON; raises Refusal."""
+        """Returns the overview of the cluster as JSON. Viewers with the same rights share one result for at least a second.
+
+        Raises Refusal (503) if the overview cannot be gathered.
+        """
         if rights not in self._last:
             self._last[rights] = self._loop.create_task(self._gathered(rights, password))
         result = await asyncio.shield(self._last[rights])  # one viewer may leave while others wait
@@ -39,7 +44,10 @@ class Overview:
         return result
 
     async def _gathered(self, rights: Rights, password: str | None) -> bytes | str:
-        """The overview, or why there is none."""
+        """Asks the members in a thread, and returns the overview as bytes, or the reason for a failure as a str.
+
+        It also schedules the removal of the result from the cache.
+        """
         document = self._node.topology.document
         user = rights.name.decode("utf-8", "surrogateescape")
         me = document.member(self._node.id) if document is not None else None

@@ -42,14 +42,17 @@ BUSY = "TRYAGAIN too many passwords are being checked; try again in some seconds
 
 
 def peer_key(line: str) -> bytes:
-    """The key by which peers prove that they know a line (peer_authentication.py). To guess it costs as much as a password."""
+    """Derives from a line of the password file the key with which peers prove that they know it (peer_authentication.py).
+
+    It uses argon2, so each guess costs as much as a guess at the password.
+    """
     return hash_secret_raw(
         line.encode(), b"ringwise members", HASHER.time_cost, HASHER.memory_cost, HASHER.parallelism, 32, Type.ID
     )
 
 
 class Passwords:
-    """The passwords of applications and of admins. `worker` has one thread, and no other work."""
+    """Checks the passwords of applications and of admins. `worker` has one thread, and no other work."""
 
     def __init__(self, lines: list[str], worker: ThreadWorker, admin_lines: Sequence[str] = ()) -> None:
         self._wrong_passwords = log.LimitedWarning("wrong_password")
@@ -63,7 +66,11 @@ class Passwords:
         self._closed = False
 
     def set_hashes(self, lines: list[str], admin_lines: Sequence[str] = ()) -> None:
-        """The first half of a change of the passwords; raises StartError. It is slow, so call it in the thread."""
+        """Replaces the argon2 hashes against which passwords are verified. Raises StartError if a line is a malformed hash.
+
+        This is the first half of a change of the passwords, and `set_digests` is the second. It is slow, so call it in the
+        worker's thread.
+        """
         hashes = [line if line.startswith(HASH_PREFIX) else HASHER.hash(line) for line in (*admin_lines, *lines)]
         try:
             for hash_ in hashes:
@@ -73,7 +80,11 @@ class Passwords:
         self._hashes = [(hash_, number < len(admin_lines)) for number, hash_ in enumerate(hashes)]
 
     def set_digests(self, lines: list[str], admin_lines: Sequence[str] = ()) -> None:
-        """The second half, on the event loop. The checks against the earlier hashes have ended by then, and are forgotten."""
+        """Resets the cache of passwords that are known to be right, so that it has only the plain passwords in these lines.
+
+        This is the second half of a change of the passwords. Call it on the event loop after `set_hashes`, when the checks
+        against the old hashes have ended.
+        """
         self._admin_digests, others = (
             [self._digest(line.encode()) for line in each if not line.startswith(HASH_PREFIX)]
             for each in (admin_lines, lines)
@@ -81,14 +92,15 @@ class Passwords:
         self._right_digests = self._admin_digests + others
 
     def is_admin(self, password: bytes) -> bool:
-        """For a password that `check` has just found right."""
+        """Returns whether the password is an admin's. It is reliable only for a password that `check` has just accepted."""
         digest = self._digest(password)
         return any(hmac.compare_digest(digest, each) for each in self._admin_digests)
 
     def check(self, user: bytes, password: bytes, address: str, done: Callable[[str], None]) -> None:
-        """Calls `done` with the error reply, or with "" if user and password are right: now, or in a later turn.
+        """Checks a user name and a password, and calls `done`, now or in a later turn, with "" for success or else an error
+        reply.
 
-        `address`: host and port of the client.
+        `address` is the client's host and port. If too many checks are waiting, in all or from that host, the reply is BUSY.
         """
         if user == ADMIN_USER:
             self.check(
@@ -115,7 +127,7 @@ class Passwords:
             self._worker.submit(partial(self._verify, password), partial(self._finish, digest, address))
 
     async def close(self) -> None:
-        """Ends the thread. Checks that still wait for it fail."""
+        """Ends the thread that verifies passwords. The checks that still wait for it fail."""
         self._closed = True
         await self._worker.close()
 
@@ -123,7 +135,11 @@ class Passwords:
         return blake2b(password, key=self._digest_key, digest_size=32).digest()
 
     def _verify(self, password: bytes) -> bool | None:
-        """Whether it is an admin's; None if it is wrong. Runs in the thread."""
+        """Compares a password with all hashes. Returns True for an admin's password, False for an application's, and None for
+        a wrong one.
+
+        It runs in the worker's thread, and pauses after a wrong password to slow down guessing.
+        """
         for hash_, is_admin in self._hashes:
             if self._closed:
                 return None

@@ -32,25 +32,33 @@ class NotAMember(Exception):
 
 
 class Authenticator(Protocol):
-    """One end of one link."""
+    """Proves, at one end of a peer link, that this node belongs to the cluster, and checks the peer's proof."""
 
     authenticated: bool  # the peer has proved itself, so frames may be sent
 
     def receive(self, data: bytes) -> bytes:
-        """The frames in these bytes from the peer, which may be none; raises NotAMember."""
+        """Takes bytes from the peer, and returns the bytes of frames among them, which are empty until the peer has proved
+        itself.
+
+        Raises NotAMember if the peer's proof fails.
+        """
         ...
 
     def wrap(self, frames: bytes) -> bytes:
-        """The bytes to send for some frames."""
+        """Returns the bytes to send for these frames, which with TLS are encrypted."""
         ...
 
     def data_to_send(self) -> bytes:
-        """The next part of the proof. There may be one after NotAMember, too."""
+        """Returns the pending bytes of this node's side of the handshake, and forgets them. There may be some even after
+        NotAMember.
+        """
         ...
 
 
 class PasswordAuthenticator:
-    """Proves that it knows one of `keys`, which has one for each line of the password file, and asks the same of the peer."""
+    """Proves to a peer that this node knows one of `keys`, and asks the same of the peer. Each line of the password file has
+    a key.
+    """
 
     def __init__(self, keys: Sequence[bytes], *, dials: bool) -> None:
         self.authenticated = False
@@ -96,7 +104,10 @@ class PasswordAuthenticator:
         return True
 
     def _check_proofs(self) -> None:
-        """Checks the proofs of the peer, once all have arrived."""
+        """Sets `authenticated` if any of the peer's proofs matches a key, and raises NotAMember if none does.
+
+        It does nothing until all proofs have arrived. The accepting node then queues its own proof.
+        """
         start = 0 if self._dials else 1
         count = 1 if self._dials else self._input[0] if self._input else 0
         end = start + count * PROOF_BYTES

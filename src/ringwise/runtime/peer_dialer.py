@@ -46,14 +46,14 @@ class DialerOwner(Protocol):
 
 
 class Dialer:
-    """Dials, waits until the link ends, pauses, and dials again."""
+    """Keeps a peer link to one address: it dials, waits until the link ends, pauses, and dials again."""
 
     def __init__(self, peers: DialerOwner, address: Address, expected: NodeId | None, rng: random.Random) -> None:
         self.address = address
         self.expected = expected  # None: any node, at a seed
         self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
-        self.hello: Hello | None = None  # the last one of `found`
-        self.failure = ""  # the last one; it is logged once, however often it repeats
+        self.hello: Hello | None = None  # the last Hello of the node `found`
+        self.failure = ""  # the reason of the last failure; it is logged once, however often it repeats
         self.is_port_closed = False  # the last attempt was refused: no node runs there, or a firewall rejects (R16)
         self._was_turned_away = False  # since the last link, as by a node with other credentials
         self.refusal = ""  # why this node has refused the node at that address
@@ -67,7 +67,9 @@ class Dialer:
         self._task = peers.loop.create_task(self._run())
 
     def link_up(self) -> None:
-        """The peer has accepted the link, and was accepted."""
+        """Resets the pause between attempts, and clears earlier failures and their warnings, because both nodes have accepted
+        the link.
+        """
         self._pause_s = PAUSE_MIN_S
         self.failure = ""
         if self._was_turned_away:  # the credentials fit now. Another stranger brings the condition back
@@ -76,18 +78,20 @@ class Dialer:
         self._peers.clear_refused(self)
 
     def note(self, hello: Hello) -> None:
-        """This node answers at the seed."""
+        """Records which node answers at this dialer's address, from its Hello, and clears earlier failures."""
         self.found = hello.node
         self.hello = hello
         self.failure = self.refusal = ""
 
     def peer(self) -> NodeId:
-        """The node at the other end, or b"" without a link."""
+        """Returns the id of the node at the other end, or b"" if there is no link that is ready to send."""
         link = self._newest_link
         return link.peer if link is not None and link.ready() else b""
 
     def dial_now(self, detour: Address | None = None) -> None:
-        """Ends the pause. With `detour`, the next attempt goes there, if there is no link."""
+        """Ends the pause before the next attempt. If there is no link, that attempt goes to `detour`, if given, instead of
+        the usual address.
+        """
         if not self.peer():
             self._detour = detour
         self._wake.set()
@@ -103,20 +107,25 @@ class Dialer:
             log.warning("peer_unreachable", address=address_text(self.address), reason=reason)
 
     def stop(self) -> None:
-        """From now on, the node gets no link of this dialer, not even one that waits for its Hello."""
+        """Stops dialling, and aborts the current link, even if it still waits for its Hello. The node gets no further link
+        from this dialer.
+        """
         self._task.cancel()
         if self._newest_link is not None:
             self._newest_link.abort()
 
     async def stopped(self) -> None:
-        """Returns after `stop`, when the link is closed."""
+        """Waits, after `stop`, until the dialer's task has ended and its link is closed."""
         await asyncio.gather(self._task, return_exceptions=True)
         if self._link is not None:
             await self._link.closed.wait()
 
     def _end_unreturned(self) -> None:
-        """Ends a link that was connected, but not returned by `_connect`, because the task was cancelled just then. uvloop closes
-        such a connection without `connection_lost` or `is_closing`, and a write to it raises. So no turn may come in between."""
+        """Closes a link that was connected but never returned by `_connect`, because the task was cancelled at that moment.
+
+        uvloop closes such a connection without `connection_lost` or `is_closing`, and a write to it raises. So this must
+        happen before any other turn.
+        """
         if self._newest_link is not None and self._newest_link is not self._link:
             self._newest_link.abort()
             self._newest_link.connection_lost(None)
@@ -138,7 +147,7 @@ class Dialer:
                         await self._wake.wait()
 
     async def _keep_link(self, address: Address) -> None:
-        """Dials, and waits until the link ends."""
+        """Dials the address once, and waits until the link ends. A failure is recorded, and not raised."""
         try:
             way = await self._find_way(address)
             async with asyncio.timeout(DIAL_TIMEOUT_S * self._peers.node.now.slowness):  # B3
@@ -163,7 +172,11 @@ class Dialer:
             self.fail(str(error))
 
     async def _find_way(self, address: Address) -> socket.socket | list[Address]:
-        """Returns a connected Unix socket, or else the addresses to try. Raises OSError."""
+        """Returns a connected Unix socket if the peer has one on this machine, and otherwise the resolved TCP addresses to
+        try.
+
+        Raises OSError if the name cannot be resolved, or `ringwise dev partition` has cut this node off.
+        """
         if self._peers.partition:
             raise ConnectionError(errno.ENETUNREACH, "cut off by 'ringwise dev partition'")
         host, port = address
@@ -175,7 +188,10 @@ class Dialer:
         return await (self._connect_tcp(way) if isinstance(way, list) else self._connect_unix(way))
 
     async def _connect_tcp(self, addresses: list[Address]) -> PeerLink:
-        """Tries the addresses in turn. Raises ConnectionRefusedError only if all of them have refused."""
+        """Returns a link to the first of the addresses that accepts a connection.
+
+        If all fail, it raises an OSError, which is ConnectionRefusedError only if all have refused.
+        """
         errors: list[OSError] = []
         for address in addresses:
             try:

@@ -51,9 +51,11 @@ class LinkOwner(Protocol):
 
 
 class PeerLink(asyncio.Protocol):
-    """`dialled` is None if the peer has dialled. `judge` gets the peer's Hello, and calls `accept`, `refuse` or `end_probe`.
+    """One connection between this node and a peer, with its handshake and its send buffer.
 
-    A link that `is_quiet` sends no Hello by itself. So `judge` can look at the peer, which learns nothing of this node.
+    `dialled` is the address that this node has dialled, or None if the peer has dialled. `judge` gets the peer's Hello, and
+    calls `accept`, `refuse` or `end_probe`. A link that `is_quiet` sends no Hello by itself, so `judge` can look at the peer
+    while the peer learns nothing of this node.
     """
 
     def __init__(
@@ -87,7 +89,9 @@ class PeerLink(asyncio.Protocol):
     # -- called by the node
 
     def flush(self) -> bool:
-        """Sends all frames of the outbox with one write; False if the link is broken or its buffer full."""
+        """Sends all frames in the outbox, usually with one write. Returns False, and drops them, if the link is broken or its
+        buffer is full.
+        """
         frames = self.outbox
         self.outbox = []
         transport = self._transport
@@ -237,13 +241,19 @@ class PeerLink(asyncio.Protocol):
         self.abort()
 
     def abort(self) -> None:
-        """Also before `connection_made`."""
+        """Closes the connection at once, and discards unsent data. If it is not connected yet, it is closed as soon as it
+        connects.
+        """
         self._is_aborted = True
         if self._transport is not None:
             self._transport.abort()
 
     def _authenticate(self, authenticator: Authenticator, data: bytes) -> bytes:
-        """Returns the frames in `data`. Sends the Hello as soon as the peer has proved itself."""
+        """Passes received bytes through the authenticator, and returns the bytes of frames among them.
+
+        It continues the handshake, and sends this node's Hello once the peer has proved itself. If the proof fails, it closes
+        the link and returns b"".
+        """
         transport = self._transport
         was_authenticated = authenticator.authenticated
         if transport is None or transport.is_closing():

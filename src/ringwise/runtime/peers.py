@@ -78,7 +78,9 @@ DIRECTIONS = ("both", "in", "out")
 
 
 class Peers:
-    """The peer port, and a dialer for each other member of the topology."""
+    """Manages a node's connections to other nodes: it listens at the peer port, and keeps a dialer for each other member and
+    seed.
+    """
 
     def __init__(
         self,
@@ -90,8 +92,11 @@ class Peers:
         cipher: DatagramCipher | None = None,
         port_offset: Callable[[NodeId], int] = lambda _: 0,
     ) -> None:
-        """`authenticator` makes that of a new link, and gets whether this node dials. In a cluster without credentials, it and
-        `cipher` are None. `port_offset` is added to the peer port of a member."""
+        """Prepares the connections, without listening or dialling yet.
+
+        `authenticator` makes the authenticator for a new link, given whether this node has dialled it. It and `cipher` are
+        None in a cluster without credentials. `port_offset` returns what to add to a member's peer port.
+        """
         self._port_offset = port_offset
         self.loop = loop
         self.node = node
@@ -108,11 +113,10 @@ class Peers:
         self._rng = rng
         self._dialers: dict[NodeId, Dialer] = {}
         self.seeds: list[Dialer] = []  # for the addresses of --join
-        self._callers: dict[
-            Address, tuple[Dialer, float]
-        ] = {}  # of an empty node, each with the time of its last Hello
+        # Members that have dialled this empty node, each with the time of its last Hello.
+        self._callers: dict[Address, tuple[Dialer, float]] = {}
         self._scouts: list[Dialer] = []  # They only exchange Hellos.
-        self._refused_dialer: Dialer | None = None  # that of the condition `member_refused`
+        self._refused_dialer: Dialer | None = None  # the dialer that has caused the condition `member_refused`
         self._stopping: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.AbstractServer] = []
         self._closed = False
@@ -121,7 +125,11 @@ class Peers:
         node.set_dialing(True)
 
     async def listen(self, address: Address, shares_machine: bool = False) -> None:
-        """Opens the peer port; raises OSError. `shares_machine`: this is one of several `--processes`."""
+        """Starts to accept peer links at the address, and on a Unix socket for peers on this machine where possible. Raises
+        OSError.
+
+        `shares_machine` says that this node is one of several `--processes`.
+        """
         host, port = address
         self._servers.append(
             await self.loop.create_server(self.make_link, listening_addresses(host), port, backlog=128)
@@ -138,18 +146,24 @@ class Peers:
         return self.node.topology.document is not None
 
     def dial_seeds(self, addresses: Iterable[Address]) -> None:
-        """Dials the addresses of --join, where any node may be."""
+        """Starts a dialer for each address of `--join`. These dialers do not expect a particular node there."""
         self.seeds = [Dialer(self, address, None, self._rng) for address in addresses]
 
     def scout(self, addresses: Iterable[Address]) -> list[Dialer]:
-        """Exchanges Hellos with the nodes at these addresses, until the next call."""
+        """Starts and returns dialers that only exchange Hellos with the nodes at these addresses. Stops the dialers of the
+        previous call.
+        """
         for dialer in self._scouts:
             self._drop(dialer)
         self._scouts = [Dialer(self, address, None, self._rng) for address in addresses]
         return self._scouts
 
     def callers(self) -> list[Dialer]:
-        """For the members of a cluster that have lately dialled this node, which is empty (core/cluster/joining.py)."""
+        """Returns the dialers to the members of a cluster that have recently dialled this node while it is empty
+        (core/cluster/joining.py).
+
+        It drops those that have been silent for CALLER_S, and all of them once this node is a member.
+        """
         for address, (dialer, heard_s) in list(self._callers.items()):
             if self.is_member or self.loop.time() - heard_s > CALLER_S:
                 del self._callers[address]
@@ -157,11 +171,15 @@ class Peers:
         return [dialer for dialer, _ in self._callers.values()]
 
     def stopped(self) -> set[NodeId]:
-        """The members whose peer port is closed. Unlike silence, that tells a dead node from a partition (R16)."""
+        """Returns the members whose peer port has refused the last connection. Unlike silence, that tells a dead node from a
+        partition (R16).
+        """
         return {node for node, dialer in self._dialers.items() if dialer.is_port_closed}
 
     def make_link(self, dialer: Dialer | None = None) -> PeerLink:
-        """Without `dialer`, the peer has dialled."""
+        """Returns the protocol object for a new peer connection: for a connection that `dialer` makes, or for an incoming one
+        if it is None.
+        """
         if dialer is None:
             return PeerLink(self, None, partial(self._judge, None))
         introduction = self.introduction
@@ -211,7 +229,11 @@ class Peers:
             self.check_tried()
 
     def _refuse_copy(self, dialer: Dialer | None, link: PeerLink, copy: Copy) -> None:
-        """Closes a link for which the node has its own conditions. A seed stays of this cluster."""
+        """Closes a link on which one of the two nodes runs, or may run, on a copied data directory (T9).
+
+        The node reports that through its own conditions. So, unlike other refusals, this does not mark a seed as belonging to
+        another cluster.
+        """
         if isinstance(copy, Overtaken):  # Nothing is wrong, so the link is dialled again without a word.
             link.end_probe()
             return
@@ -223,7 +245,11 @@ class Peers:
             dialer.fail(str(copy))
 
     def heard(self, hello: Hello, *, is_incoming: bool) -> None:
-        """A node is up, at the address in its Hello."""
+        """Reacts to a Hello, which shows that a node is up: if it is a member, its dialer tries at once, at the address in
+        the Hello.
+
+        If this node is empty and was dialled by a member of some cluster, it dials that member back.
+        """
         dialer = self._dialers.get(hello.node)
         address = hello.host, hello.peer_port + self._port_offset(hello.node)
         if dialer is not None:
@@ -235,7 +261,11 @@ class Peers:
                 self._callers[address] = Dialer(self, address, None, self._rng), self.loop.time()
 
     def needs_link(self, hello: Hello) -> bool:
-        """Whether a link to the node at a seed is of use. A node must not have two, because it would use only the newer one."""
+        """Returns whether to keep the link to the node that has sent this Hello from a seed address.
+
+        A link to this node itself, or to a node that another dialer already serves, is not needed: with two links, the node
+        would use only the newer. Nor does a member keep a link to an empty node.
+        """
         if hello.node == self.node.id or hello.node in self._dialers or (self.is_member and not hello.cluster):
             return False
         if self._scouts:  # Copies that wait for an introduction must not make a majority of their own.
@@ -243,14 +273,19 @@ class Peers:
         return all(dialer.peer() != hello.node for dialer in self._open_dialers())
 
     def is_settled(self, found: NodeId) -> bool:
-        """Whether a member can learn nothing at a seed where it has found this node."""
+        """Returns whether this member need not dial a seed again, because the node `found` there is itself, or already has a
+        link.
+        """
         dialer = self._dialers.get(found)
         is_linked = dialer is not None and bool(dialer.peer())
         return self.is_member and (found == self.node.id or (is_linked and not self.introduction.is_pending))
 
     def update_dialers(self) -> None:
-        """Dials the members of the topology at their present addresses. Called when either has changed, which may still happen
-        while the node stops: it then dials nobody."""
+        """Starts and stops dialers, so that each other member has one for its current address. Call it when members or
+        addresses change.
+
+        It does nothing before the first topology, or after `close`, since changes may still arrive while the node stops.
+        """
         document = self.node.topology.document
         if document is None or self._closed:
             return
@@ -283,13 +318,17 @@ class Peers:
         self.node.note_stopped(peer)
 
     async def _limit_dialing(self, hosts: list[str]) -> None:
-        """Ends the first attempts when they have had their time. A slow member may know that this directory is a copy (T9)."""
+        """Lets waiting operations run once the first attempts to reach the members have had time for DNS, a connection and a
+        Hello.
+
+        The node waits so long because a slow member may know that this directory is a copy (T9).
+        """
         await self.resolver.wait_for_first(hosts, FIRST_LOOKUPS_S)
         await asyncio.sleep(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S)
         self._end_dialing()
 
     def check_tried(self) -> None:
-        """After a start, operations wait until the node has tried to reach each member (R2)."""
+        """Lets the operations run that wait after a start, once each member has been reached or has failed to answer (R2)."""
         has_begun = self._is_dialing and self._dialing_limit is not None
         if has_begun and all(each.failure or each.peer() for each in self._dialers.values()):
             self._end_dialing()
@@ -301,20 +340,26 @@ class Peers:
             self.node.set_dialing(False)
 
     def distrust(self) -> None:
-        """A credential is gone, so all peers have to prove themselves again."""
+        """Closes all links and renews the gossip key, so that all peers must authenticate again. Call it when a credential
+        was withdrawn.
+        """
         assert self.cipher is not None
         self.cipher.renew()
         self._abort_links()
 
     def hello(self, address: Address | None = None) -> bytes:
-        """Returns the first frame of a link. It names `address` in the place of this node's own."""
+        """Returns this node's encoded Hello, which is the first frame of a link. If `address` is given, it replaces the
+        node's own address.
+        """
         hello = self.node.hello()
         if address is not None:
             hello = msgspec.structs.replace(hello, host=address[0], peer_port=address[1])
         return encode(hello if self.cipher is None else msgspec.structs.replace(hello, datagram_key=self.cipher.key))
 
     def report_stranger(self, name: str, reason: str) -> None:
-        """A peer without the cluster's credentials was refused."""
+        """Logs that a peer without the cluster's credentials was refused, and shows that to the operator as a condition for
+        ten minutes.
+        """
         self._strangers.log(peer=name, reason=reason)
         self.node.conditions.set(
             "peer_refused",
@@ -326,7 +371,9 @@ class Peers:
         self._stranger_timer = self.loop.call_later(STRANGER_SHOWN_S, self.node.conditions.clear, "peer_refused")
 
     def report_refused(self, dialer: Dialer, hello: Hello, reason: str) -> None:
-        """A node that this one has dialled was refused."""
+        """Records in the dialer why this node has refused the node that it dialled. If a member was expected there, it also
+        sets a condition.
+        """
         dialer.fail(reason)
         dialer.refusal = reason
         if dialer.expected is None:  # a seed need not be a member
@@ -339,7 +386,7 @@ class Peers:
         )
 
     def clear_refused(self, dialer: Dialer) -> None:
-        """This dialer is refused no more."""
+        """Clears the condition `member_refused`, if this dialer has caused it."""
         if self._refused_dialer is dialer:
             self._refused_dialer = None
             self.node.conditions.clear("member_refused")
@@ -373,7 +420,7 @@ class Peers:
             server.close()
 
     async def close(self) -> None:
-        """Closes the port and all links. The node learns of each link that goes down."""
+        """Closes the peer port, all dialers and all links. The node is told of each link that goes down."""
         self._closed = True
         self.stop_listening()
         for timer in (self._silence_timer, self._stranger_timer, self._dialing_limit):
@@ -388,7 +435,9 @@ class Peers:
         self._abort_links()
 
     def _open_dialers(self) -> list[Dialer]:
-        """Those that take any node."""
+        """Returns the dialers that expect no particular node: those for the seeds, and those for members that have dialled
+        this empty node.
+        """
         return [*self.seeds, *(dialer for dialer, _ in self._callers.values())]
 
     def _abort_links(self) -> None:

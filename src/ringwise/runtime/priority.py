@@ -17,7 +17,10 @@ _COMPACTION_THREAD = "rocksdb:low"
 
 
 def lower_compaction_priority() -> None:
-    """Call it when the engine is open, which starts these threads. Only on Linux does a thread have a priority of its own."""
+    """Lowers the scheduling priority of RocksDB's compaction threads by NICENESS. It has an effect only on Linux.
+
+    Call it after opening the engine, which starts these threads.
+    """
     try:
         for thread in Path("/proc/self/task").glob("*"):
             with suppress(FileNotFoundError, ProcessLookupError):  # This thread has just ended.

@@ -55,7 +55,7 @@ class LineQueue(io.RawIOBase):
         return len(line)
 
     def drain(self, timeout_s: float = LAST_LINES_S) -> None:
-        """Waits until all lines are written, or the time is over."""
+        """Waits until all queued lines are written, or `timeout_s` is over. A timeout sets `is_stalled`."""
         with self._changed:
             self.is_stalled = not self._changed.wait_for(lambda: not self._lines, timeout_s)
 
@@ -82,7 +82,10 @@ class LineQueue(io.RawIOBase):
 
 
 def queued(stream: TextIO) -> TextIO:
-    """Returns the stream to use in the place of this one. Its last lines are written when the interpreter exits."""
+    """Returns a replacement for stdout or stderr whose writes never block, because a thread does the writing.
+
+    Its last lines are written when the interpreter exits. A regular file, or a stream in memory, is returned unchanged.
+    """
     try:
         if stream is None or stat.S_ISREG(os.fstat(stream.fileno()).st_mode):  # None: it was closed at the start
             return stream

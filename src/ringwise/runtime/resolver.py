@@ -31,7 +31,9 @@ _NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
 def look_up(host: str) -> list[str]:
-    """Returns the addresses of a host, the preferred one first. It blocks, and raises OSError or ValueError."""
+    """Returns the IP addresses of a host, the preferred address first. It blocks, and raises OSError or ValueError if the
+    lookup fails.
+    """
     addresses = []
     for *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
         scope = address[3] if len(address) == 4 else 0
@@ -53,13 +55,19 @@ class _Name:
 
 
 class Resolver:
+    """Resolves host names in threads, and keeps the last addresses of each name for times when DNS is slow or fails."""
+
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._names: dict[str, _Name] = {}
         self._threads = asyncio.Semaphore(THREADS_MAX)
 
     async def resolve(self, host: str) -> list[str]:
-        """Returns the addresses of a host. It waits for a slow lookup only if none is known. Raises OSError."""
+        """Returns the IP addresses of a host. If the lookup takes longer than PATIENCE_S, it returns the previous addresses,
+        if there are any.
+
+        Raises OSError if no address is known after the lookup.
+        """
         if _is_address(host):
             return [host]
         name = self._name(host)
@@ -71,7 +79,9 @@ class Resolver:
         return name.addresses
 
     def known(self, host: str) -> list[str]:
-        """Returns the last addresses of a host at once. It begins a lookup if they are old, or if there are none yet."""
+        """Returns the cached IP addresses of a host without waiting, which may be none. Starts a lookup if the last is older
+        than FRESH_S.
+        """
         if _is_address(host):
             return [host]
         name = self._name(host)
@@ -80,14 +90,14 @@ class Resolver:
         return name.addresses
 
     def is_overdue(self, host: str) -> bool:
-        """Returns whether a host has no address, and its lookup is slow."""
+        """Returns whether no address of the host is known, and its lookup has been running for at least SLOW_S."""
         name = self._names.get(host)
         if name is None or name.lookup is None or name.addresses:
             return False
         return self._loop.time() >= name.began_s + SLOW_S
 
     async def wait_for_first(self, hosts: list[str], timeout_s: float) -> None:
-        """Looks up those hosts that have no address yet, and returns when that is over, or after the timeout."""
+        """Waits until the lookups of those hosts that have no known address have ended, or until the timeout."""
         names = [self._names[host] for host in hosts if not self.known(host)]
         if lookups := [name.lookup for name in names if name.lookup is not None]:
             await asyncio.wait(lookups, timeout=timeout_s)
@@ -98,7 +108,9 @@ class Resolver:
                 name.lookup.cancel()
 
     def _name(self, host: str) -> _Name:
-        """Returns the entry of a host. The one that was used longest ago makes room for a new one."""
+        """Returns the cache entry for a host, creating it if necessary. If the cache is full, the least recently used entry
+        is dropped.
+        """
         name = self._names.pop(host, None) or _Name()
         self._names[host] = name
         if len(self._names) > NAMES_MAX:

@@ -110,7 +110,7 @@ class Replaced(StartError):
 
 
 def run(settings: Settings, gather: Gather | None = None) -> int:
-    """Runs the node until it is stopped; returns the exit code. Raises StartError if it cannot start."""
+    """Runs a node in this process until it is stopped, and returns the exit code. Raises StartError if it cannot start."""
     file_limits = divide_files(raise_file_limit())
     share_one_heap()
     sys.stderr = queued(sys.stderr)
@@ -126,7 +126,10 @@ def run(settings: Settings, gather: Gather | None = None) -> int:
 
 
 async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int | None:
-    """Returns the exit code, or None if the node is to begin again on its emptied directory."""
+    """Opens the data directory, starts the node, and runs it until it is stopped.
+
+    Returns the exit code, or None if healing has emptied the directory, and the node is to start again.
+    """
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     signalled = asyncio.Event()
@@ -172,7 +175,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
 
 
 class Process:
-    """The node of this process, with its ports, files and threads. It is to end when `stop` is set."""
+    """The node of this process, with its ports, files and threads. Setting the event `stop` asks it to end."""
 
     def __init__(
         self,
@@ -185,7 +188,10 @@ class Process:
         stop: asyncio.Event,
         gather: Gather | None = None,
     ) -> None:
-        """Opens the store and builds the node, which its peers reach at `host`; raises StartError or DataLost."""
+        """Opens the store, which replays its log, and builds the node and its servers. It opens no port yet.
+
+        `host` is where peers reach the node. Raises StartError for unusable settings, and DataLost for a damaged directory.
+        """
         self._loop = loop
         self._settings = settings
         self._disk = disk
@@ -286,7 +292,7 @@ class Process:
         )
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen
-        self._moves = 0  # of members, that the dialers have followed
+        self._moves = 0  # how many changes of members' addresses the dialers have followed
         self._is_bootstrapping = False
 
         self._turn = turn = Turn(loop, node, store, self._after_turn, _fail)
@@ -348,7 +354,9 @@ class Process:
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
-        """Opens the ports, and becomes a member of a cluster; raises StartError."""
+        """Starts the timers, opens the ports, and waits until the node is a member of a cluster. Raises StartError if it
+        cannot become one.
+        """
         settings = self._settings
         node = self._node
         if node.replaced is not None:
@@ -394,7 +402,10 @@ class Process:
 
     @property
     def begins_again(self) -> bool:
-        """Without a seed, an empty node would not find its cluster."""
+        """Returns whether the node is to set its data aside, and rejoin its cluster as an empty node (T10).
+
+        That needs a seed, without which an empty node would not find its cluster.
+        """
         return self._node.begins_again and bool(self._settings.seeds)
 
     def reload(self) -> None:
@@ -403,7 +414,12 @@ class Process:
             self._credentials.reload(self._peers, self._node.conditions)
 
     async def stop(self, idle_until: asyncio.Event | None = None) -> int:
-        """Stops cleanly; returns the exit code. Raises Replaced and CopiedDirectory. A former member waits for the event."""
+        """Shuts the node down cleanly: it answers the open requests, closes the links, and closes the store. Returns the exit
+        code.
+
+        Raises Replaced if the node was replaced or removed, and CopiedDirectory if its directory is a copy. A node that is no
+        member any more first waits for the event `idle_until`, if that is given.
+        """
         log.info("stopping")
         self._stop.set()
         self._turn.enter()
@@ -470,14 +486,18 @@ class Process:
         return 0 if clean else 1
 
     async def _drain_forwarded(self, timeout_s: float) -> None:
-        """Waits for the commands of other nodes' clients, which would get an error when the links close."""
+        """Waits at most `timeout_s` for the commands that other nodes have forwarded here, which would fail when the links
+        close.
+        """
         left_ms = self._node.now.now_ms
         deadline_s = self._loop.time() + timeout_s
         while self._loop.time() < deadline_s and not self._node.forward_receiver.is_drained(left_ms):
             await asyncio.sleep(0.01)
 
     async def _flush_for_stop(self) -> bool:
-        """Flushes the memtable if the next start needs that. False if this has failed."""
+        """Flushes the memtable before a stop, if the next start needs that. Returns False if the flush has failed, and
+        otherwise True.
+        """
         if not self._store.needs_last_flush or self._node.replaced is not None:
             return True
         log.info("flushing", bytes=self._store.memtable_bytes)
@@ -490,7 +510,11 @@ class Process:
         return errors[0] is None
 
     async def _open_shared_ports(self) -> None:
-        """Waits until this node is ready: until then, the other processes of this host serve the clients."""
+        """Opens the client ports that this node shares with the other processes of its host, once it is ready or a timeout
+        has passed.
+
+        Until then, the other processes serve the clients.
+        """
         settings = self._settings
         deadline_s = self._loop.time() + SHARED_PORTS_TIMEOUT_S
         while self._http.app.why_not_ready() is not None and self._loop.time() < deadline_s:
@@ -501,7 +525,11 @@ class Process:
         await self._http.listen(settings.host, settings.http_port, shared=True)
 
     def _port_offset(self, member: NodeId) -> int:
-        """With `ringwise dev`, the way to other data centres leads through admin/supervision/dev_wan.py."""
+        """Returns what to add to a member's peer port. It is 0, except for members in other data centres under `ringwise
+        dev`.
+
+        Those are reached through admin/supervision/dev_wan.py.
+        """
         return self._settings.wan_port_offset if member in self._node.topology.distant else 0
 
     # -- after each turn
@@ -567,8 +595,10 @@ class Process:
         )
 
     def _is_congested(self) -> bool:
-        """Whether this node gets more than its peers or its flushes can handle. It does not wait for a flush that fails:
-        writes go on until the memory is full, and are then refused with the reason."""
+        """Returns whether this node gets more data than its peers or its flushes can take.
+
+        A flush that fails does not count: writes then go on until the memory is full, and are refused with the reason.
+        """
         node = self._node
         store = self._store
         return node.peers.congested(node.topology.slow) or (store.pressure > PRESSURE_MAX and not store.flush_fails)
@@ -592,7 +622,9 @@ def random_id(size: int) -> bytes:
 
 
 def _allows_pages(saved_topology: bytes | None) -> bool:
-    """Returns whether flushes may store large collections as pages (S10)."""
+    """Returns whether the format of the saved topology lets flushes store large collections as pages (S10). Without a
+    topology, it does not.
+    """
     document = None if saved_topology is None else saved_document(saved_topology)
     return document is not None and document.allows(Format.COLLECTION_PAGES)
 
@@ -643,7 +675,9 @@ def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, object
 
 
 def _fail(error: BaseException) -> None:
-    """Ends the process at once after a mistake in the program, so that it acknowledges nothing from a state that may be wrong."""
+    """Logs an unexpected error and exits the process at once, so that the node acknowledges nothing from a state that may be
+    wrong.
+    """
     log.error("failed", error)
     if (queue := queue_of_stderr()) is not None:
         queue.drain()

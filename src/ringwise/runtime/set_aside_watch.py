@@ -12,7 +12,10 @@ CHECK_S = 5.0
 
 
 async def watch_set_aside(directory: Path, conditions: Conditions) -> None:
-    """Returns when the directory has no such data. A node sets data aside only at its end, so none appear later."""
+    """Shows the operator a note with the size of the old data that healing has set aside, and returns when they are deleted.
+
+    A node sets data aside only when it ends, so none can appear later.
+    """
     while (size := await asyncio.to_thread(set_aside_bytes, directory)) is not None:
         conditions.set_note(
             "set_aside",

@@ -107,7 +107,10 @@ def hosts_in(host: str) -> list[str]:
 
 
 def password_lines(file: Path, option: str = "--password-file") -> list[str]:
-    """The passwords and hashes in a file; raises StartError."""
+    """Returns the passwords and password hashes in a file, one for each line that is not blank.
+
+    Raises StartError, naming `option`, if the file is unreadable, has no password or too many, or a password is too long.
+    """
     try:
         data = file.read_bytes()
         lines = text_of(data).splitlines()
@@ -132,21 +135,30 @@ def password_lines(file: Path, option: str = "--password-file") -> list[str]:
 
 
 def machine_memory_mb() -> int:
-    """The memory of this machine, or the limit of the container if that is less."""
+    """Returns the memory of this machine in MiB, or the limit of its container if that is less."""
     return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *cgroup_limits()]) // MEBIBYTE
 
 
 def block_cache_mb(cache_mb: int) -> int:
-    """For RocksDB's filters, indexes and blocks, beside the cache of records. If that is too little, it takes from that cache."""
+    """Returns the size in MiB of RocksDB's cache for filters, indexes and blocks: a quarter of the record cache, and at least
+    8.
+
+    This cache comes on top of the record cache, and takes memory from it if it is too small.
+    """
     return max(8, cache_mb // 4)
 
 
 def default_memtable_mb() -> int:
-    """A 32nd of the machine. A large memtable is flushed less often, into fewer SSTables; but its log must be replayed
-    in seconds."""
+    """Returns the default size of the memtable in MiB: a 32nd of the machine's memory, between 16 and 512.
+
+    A large memtable is flushed less often, into fewer SSTables, but its log must be replayed within seconds.
+    """
     return min(512, max(16, machine_memory_mb() // 32))
 
 
 def default_cache_mb() -> int:
-    """A 16th of the machine, so that a trial cluster of three nodes leaves most of it free."""
+    """Returns the default size of the record cache in MiB: a 16th of the machine's memory, and at least 16.
+
+    So a trial cluster of three nodes leaves most of the memory free.
+    """
     return max(16, machine_memory_mb() // 16)

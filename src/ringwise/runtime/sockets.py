@@ -31,18 +31,25 @@ ACCEPT_PAUSE_S = 0.1  # after `accept` has failed for want of files; to repeat i
 
 @cache
 def listening_addresses(host: str) -> list[str]:
-    """Returns the addresses of `--host`, or raises as `look_up` does. Only the first call blocks, before the node serves."""
+    """Returns the IP addresses for the value of `--host`. Raises OSError or ValueError if a name cannot be resolved.
+
+    The result is cached, so only the first call blocks, before the node serves.
+    """
     return list(dict.fromkeys(address for each in hosts_in(host) for address in look_up(each)))
 
 
 def socket_address(address: str, port: int) -> tuple[Any, ...]:
-    """Returns what a socket needs for a numeric address, which may name a scope."""
+    """Returns the address tuple that `bind` or `connect` needs for a numeric IP address, which may have an IPv6 scope, and a
+    port.
+    """
     return socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0][4]
 
 
 def open_listeners(host: str, port: int, *, shared: bool) -> list[socket.socket]:
-    """Returns a listening socket for each address of the host; raises OSError. A `shared` port may be open in other processes,
-    too: the system gives each connection to one of them."""
+    """Returns a listening TCP socket for each address of the host, or raises OSError.
+
+    A `shared` port may be open in other processes too: the system gives each connection to one of them.
+    """
     listeners = []
     with ExitStack() as on_failure:
         for address in listening_addresses(host):
@@ -78,7 +85,11 @@ class Acceptor:
         self._empty_ms: dict[socket.socket, float] = {}  # The queue of each listener was last empty at this time.
 
     def accept_some(self, listener: socket.socket, now_ms: float) -> Iterator[Accepted]:
-        """Yields new connections. `now_ms` is the time of the turn."""
+        """Accepts and yields up to ACCEPTS_MAX waiting connections, each with the earliest time at which it may have been
+        opened.
+
+        `now_ms` is the time of the current turn. If accepting fails, as for lack of file descriptors, the listener is paused.
+        """
         for _ in range(ACCEPTS_MAX):
             try:
                 sock, address = listener.accept()
@@ -96,16 +107,16 @@ class Acceptor:
 
 
 def has_closed(sock: socket.socket) -> bool:
-    """Returns whether the other side has closed. Linux tells that even if its last data are unread."""
+    """Returns whether the other side has closed the connection. On Linux, that shows even while its last data are unread."""
     poll = select.poll()
     poll.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))
     return bool(poll.poll(0))
 
 
 def send_at_once(sock: socket.socket) -> None:
-    """Sends small packets without a delay.
+    """Sets TCP_NODELAY, so that small packets are sent without a delay.
 
-    On loopback, this also replaces a congestion control that paces, such as BBR: there is no network path to probe, and pacing
+    On loopback, it also replaces a congestion control that paces, such as BBR: there is no network path to probe, and pacing
     costs a timer.
     """
     with suppress(OSError):  # the peer is gone already, or the system has no other congestion control
@@ -119,7 +130,9 @@ def send_at_once(sock: socket.socket) -> None:
 
 
 def keep_alive(sock: socket.socket, idle_s: int, interval_s: int) -> None:
-    """Probes a silent peer after `idle_s`, and ends the connection after three probes without an answer."""
+    """Turns TCP keep-alive on: the system probes a silent peer after `idle_s`, then every `interval_s`, and gives up after
+    three probes.
+    """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if idle := getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None):  # Linux, or macOS
         sock.setsockopt(socket.IPPROTO_TCP, idle, idle_s)
@@ -128,12 +141,16 @@ def keep_alive(sock: socket.socket, idle_s: int, interval_s: int) -> None:
 
 
 def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:
-    """Host and port, as in 127.0.0.1:7379 or [::1]:7379."""
+    """Formats a host and a port as 127.0.0.1:7379, or for IPv6 as [::1]:7379."""
     return f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
 
 
 def unix_socket_name(host: str, port: int, own_host: str = "") -> str | None:
-    """The name of the Unix socket for a peer address, or None if the address needs TCP."""
+    """Returns the name of the abstract Unix socket that stands for a peer address on this machine, or None if the address
+    needs TCP.
+
+    An address is on this machine if it is in 127.0.0.0/8, or its host is `own_host`. Only Linux has such sockets.
+    """
     if sys.platform != "linux":
         return None
     if host.startswith("127."):
@@ -143,10 +160,10 @@ def unix_socket_name(host: str, port: int, own_host: str = "") -> str | None:
 
 
 def connect_unix_socket(name: str) -> socket.socket | None:
-    """A connected socket, or None if there is no listener or its queue is full; TCP then tells the reason.
+    """Returns a socket that is connected to the named Unix socket, or None if nobody listens or the queue is full.
 
-    uvloop cannot connect it, because it takes a name that begins with a zero byte for an empty one. A Unix socket connects at
-    once or not at all.
+    The caller then tries TCP, which tells the reason. uvloop cannot make this connection, because it takes a name that begins
+    with a zero byte for an empty name. A Unix socket connects at once or not at all.
     """
     sock = socket.socket(socket.AF_UNIX)
     sock.setblocking(False)
@@ -159,7 +176,10 @@ def connect_unix_socket(name: str) -> socket.socket | None:
 
 
 def check_ports(host: str, ports: Iterable[tuple[str, int, socket.SocketKind]]) -> None:
-    """Raises StartError if one of the ports, each with its option and kind, is in use."""
+    """Tries to bind each port on the host, and raises StartError with a remedy if any fails, as when it is in use.
+
+    Each entry of `ports` has the name of the command-line option, the port, and the kind of socket.
+    """
     try:
         addresses = listening_addresses(host)
     except (OSError, ValueError) as error:

@@ -9,7 +9,7 @@ from ringwise.runtime import log
 
 
 def notify_address() -> str:
-    """Returns the address of systemd's socket, which is empty outside such a unit."""
+    """Returns the address of systemd's notification socket, or "" if the process does not run in a unit of `Type=notify`."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     return "\0" + path[1:] if path.startswith("@") else path if path.startswith("/") else ""
 
@@ -22,7 +22,10 @@ def watchdog_timeout_s() -> float:
 
 
 def notify(status: str, *, ready: bool = False) -> None:
-    """`systemctl status` shows `status`. `ready` ends `systemctl start`. Does nothing outside such a unit."""
+    """Sends systemd a status line, which `systemctl status` shows. With `ready`, it also reports that the start is complete.
+
+    It does nothing outside a unit of `Type=notify`.
+    """
     if not (address := notify_address()):
         return
     message = f"STATUS={' '.join(status.split())}\n" + ("READY=1\n" if ready else "")

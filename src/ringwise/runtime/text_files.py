@@ -23,11 +23,13 @@ _OTHER_FORMATS = {
 
 
 class NoText(ValueError):
-    """The message says why, and follows the name of the file."""
+    """A file cannot be read as text. The message says why, and is meant to follow the name of the file."""
 
 
 def text_of(data: bytes) -> str:
-    """The text of a small file, with its line ends as \\n. Raises NoText."""
+    """Decodes the bytes of a small file in UTF-8, UTF-16 or UTF-32, and converts all line ends to LF. Raises NoText if they
+    are no text.
+    """
     encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding)
@@ -38,9 +40,10 @@ def text_of(data: bytes) -> str:
 
 
 def lines_of(stream: IO[bytes]) -> Iterator[bytes]:
-    """The lines of a file or pipe of any size, which may be compressed with gzip, in UTF-8. Raises NoText and OSError.
+    """Yields the lines of a file or pipe of any size as UTF-8, after unpacking gzip and converting UTF-16 if necessary.
 
-    Bytes that are no UTF-8 stay as they are, for the caller to name their line.
+    Invalid UTF-8 stays as it is, so that the caller can name its line. Raises NoText for a damaged or unsupported file, and
+    OSError if reading fails.
     """
     with unpacked(stream) as (head, content):
         encoding = json.detect_encoding(head)
@@ -55,7 +58,11 @@ def lines_of(stream: IO[bytes]) -> Iterator[bytes]:
 
 @contextmanager
 def unpacked(stream: IO[bytes]) -> Iterator[tuple[bytes, IO[bytes]]]:
-    """The first bytes and the whole content of a file or pipe, which may be compressed with gzip. Raises NoText and OSError."""
+    """Gives the `with` block the first bytes of a file or pipe, and a stream of its whole content. Both are unpacked if it is
+    gzip.
+
+    Raises NoText for damaged gzip and for other kinds of compression, and OSError if reading fails.
+    """
     try:
         head = stream.read(_HEAD_BYTES)
         if head.startswith(_GZIP):
@@ -70,7 +77,7 @@ def unpacked(stream: IO[bytes]) -> Iterator[tuple[bytes, IO[bytes]]]:
 
 
 class _Rewound(io.RawIOBase):
-    """A stream from its beginning, of which `head` has been read. A pipe cannot seek."""
+    """Reads a stream from its beginning although `head` has already been taken from it, since a pipe cannot seek."""
 
     def __init__(self, head: bytes, rest: IO[bytes]) -> None:
         self._head = io.BytesIO(head)

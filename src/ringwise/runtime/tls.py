@@ -27,10 +27,14 @@ _PEM_BODY = re.compile(rb"CERTIFICATE-----([^-]+)-----END")
 
 
 class TlsSocket(ssl.SSLSocket):
-    """Behaves like a plain non-blocking socket (server.py)."""
+    """A TLS socket that behaves like a plain non-blocking socket, for server.py."""
 
     def recv(self, size: int = RECORD_BYTES_MAX, flags: int = 0) -> bytes:
-        """Returns up to one record more than `size`, so that no data stay in this object, where no selector sees them."""
+        """Returns the decrypted data that have arrived, or raises BlockingIOError if there are none.
+
+        It reads whole TLS records, and so may return up to one record more than `size`. Otherwise data would stay in this
+        object, where no selector sees them.
+        """
         parts: list[bytes] = []
         try:
             while size > 0:
@@ -45,21 +49,26 @@ class TlsSocket(ssl.SSLSocket):
         return b"".join(parts)
 
     def send(self, data: bytes, flags: int = 0) -> int:  # type: ignore[override]  # the server sends only bytes
-        """As `socket.send`. After BlockingIOError the next call must begin with the same bytes."""
+        """Sends data and returns the number of bytes sent, or raises BlockingIOError, as a plain socket does.
+
+        After BlockingIOError, the next call must begin with the same bytes.
+        """
         try:
             return super().send(data)
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise BlockingIOError from None
 
     def close(self) -> None:
-        """Ends TLS first, so that the client knows that it has got everything."""
+        """Sends TLS's closing alert if possible, so that the client knows that it has got everything, and then closes the
+        socket.
+        """
         with suppress(OSError, ValueError):
             self.unwrap()
         super().close()
 
 
 class TlsAuthenticator:
-    """TLS on a peer link, without its socket (`peer_authentication.Authenticator`)."""
+    """Runs TLS for one end of a peer link, on bytes in memory. It implements `peer_authentication.Authenticator`."""
 
     def __init__(self, context: ssl.SSLContext, *, dials: bool, name: str | None = None) -> None:
         self.authenticated = False
@@ -94,22 +103,25 @@ class TlsAuthenticator:
         return self._output.read()
 
     def peer_certificate_expires(self) -> datetime:
-        """When the certificate of the peer expires, after the handshake."""
+        """Returns the time at which the peer's certificate expires. Call it after the handshake."""
         certificate = self._object.getpeercert()
         assert certificate is not None
         return datetime.fromtimestamp(ssl.cert_time_to_seconds(str(certificate["notAfter"])), UTC)
 
     def peer_certificate_names(self) -> list[str]:
-        """The hosts that the certificate of the peer is for, after the handshake."""
+        """Returns the host names and IP addresses for which the peer's certificate is valid. Call it after the handshake."""
         certificate: Any = self._object.getpeercert()
         return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
 
 
 class _Contexts:
-    """The contexts for one content of the files."""
+    """The TLS contexts for clients and peers, built from one version of the certificate files."""
 
     def __init__(self, certificate: Path, key: Path, authority: Path) -> None:
-        """Raises StartError if the files are unusable, or other members would refuse the certificate."""
+        """Loads the files into new TLS contexts, and tries a handshake between two of them.
+
+        Raises StartError if the files are unusable, or other members would refuse the certificate.
+        """
         self.clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.clients.sslsocket_class = TlsSocket
         self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -147,7 +159,10 @@ class _Contexts:
         return TlsAuthenticator(self._dialling if dials else self._accepting, dials=dials)
 
     def refusal_as(self, host: str) -> str:
-        """Why a client that dials this host refuses the certificate, or "". The answer stays when the certificate expires."""
+        """Returns why a client that dials this host would refuse the node's certificate, or "" if it would accept it.
+
+        The answer is cached, so it does not change when the certificate expires.
+        """
         if host not in self._refusals:
             try:
                 client = TlsAuthenticator(self._checking_names, dials=True, name=host)
@@ -182,13 +197,15 @@ class Certificates:
         self._use(_Contexts(*self._files), contents)
 
     def authenticator(self, dials: bool) -> TlsAuthenticator:
-        """For one end of a peer link."""
+        """Returns a new TLS authenticator for one end of a peer link. `dials` says whether this node has dialled the link."""
         return self._contexts.authenticator(dials)
 
     def refresh(self, conditions: Conditions) -> bool:
-        """Loads the files again if they have changed, and warns before the certificate expires. Called every minute.
+        """Loads the certificate files again if they have changed, and warns if they are unusable or the certificate expires
+        soon.
 
-        Returns whether an authority was removed. Then the peers that are linked have to prove themselves again.
+        Returns whether an authority was removed, in which case the linked peers have to authenticate again. It is called
+        every minute.
         """
         contents = self._read_files()
         authorities = self._contexts.authorities
@@ -209,13 +226,18 @@ class Certificates:
         return not authorities <= self._contexts.authorities
 
     def check_name(self, host: str) -> None:
-        """Clients are told this host. Logs a warning if the certificate is not for it, now and after each renewal."""
+        """Logs a warning if the certificate is not valid for `host`, the name that clients are told. The check is repeated at
+        each renewal.
+        """
         self._host = host
         if reason := self._contexts.refusal_as(host):
             log.warning("certificate_lacks_name", host=host, reason=reason, action="clients that check names refuse it")
 
     def _renew(self, contents: list[bytes]) -> None:
-        """Raises StartError if the new files are unusable."""
+        """Loads the changed certificate files, whose bytes are `contents`, and uses them for new connections.
+
+        Raises StartError if they are unusable, or if the new certificate lacks the name under which clients reach this node.
+        """
         contexts = _Contexts(*self._files)
         if self._host is not None and contexts.refusal_as(self._host):
             # If the present one lacks the host, too, clients may come by another of its names.
@@ -237,21 +259,25 @@ class Certificates:
         self._contents = contents
 
     def _read_files(self) -> list[bytes]:
-        """Not their times, which a copy may keep. Empty if one cannot be read: `_Contexts` then says why."""
+        """Returns the contents of the certificate, key and authority files, or [] if any is unreadable; `_Contexts` then says
+        why.
+
+        Changes are detected by content, because a copied file may keep its old time.
+        """
         with suppress(OSError):
             return [file.read_bytes() for file in self._files]
         return []
 
 
 def _shake_hands(dialler: TlsAuthenticator, acceptor: TlsAuthenticator) -> None:
-    """Runs both ends of a link; raises NotAMember if one refuses the other."""
+    """Runs a TLS handshake between two authenticators in memory. Raises NotAMember if either refuses the other."""
     while not (dialler.authenticated and acceptor.authenticated):
         acceptor.receive(dialler.data_to_send())
         dialler.receive(acceptor.data_to_send())
 
 
 def reason_of(error: ssl.SSLError) -> str:
-    """An error of OpenSSL, in words for an operator."""
+    """Returns a short explanation of an OpenSSL error, in words for an operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate does not pass: {error.verify_message}"
     reason = (error.reason or str(error)).replace("_", " ").lower()

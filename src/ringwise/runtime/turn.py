@@ -35,7 +35,9 @@ class Durations(Protocol):
 
 
 def elapsed_ms() -> float:
-    """Monotonic time. It includes sleep of the machine, so that the wall clock does not seem to jump afterwards."""
+    """Returns a monotonic time in milliseconds. It includes sleep of the machine, so that the wall clock does not seem to
+    jump afterwards.
+    """
     return _clock() * 1000.0
 
 
@@ -54,28 +56,40 @@ SPARE_SHARE = 0.4  # An idle node adds this share, with which slices still have 
 
 
 def extra_share(unflushed_memtables: float, spare: float) -> float:
-    """Returns what a flush gets beyond its budget (S5). That grows while writers are faster, so that none is refused."""
+    """Returns the share of the event loop's time that flushing gets on top of the budget for background work (S5).
+
+    It grows with the unflushed data while writers are faster than the flush, so that no write is refused. An idle node, whose
+    `spare` is high, also gets more.
+    """
     return max(SPARE_SHARE * spare, SHARE_PER_MEMTABLE * (unflushed_memtables - CALM_MEMTABLES))
 
 
 def slice_ms(since_ms: float, share: float) -> float:
-    """How long the next slice may take, if requests had the event loop for `since_ms`. Timers run only once a turn."""
+    """Returns how long the next slice of background work may take: `share` times the `since_ms` that requests have had since
+    the last slice.
+
+    The result lies between SLICE_MS_MIN and SLICE_MS_MAX. It grows with long turns, because timers run only once a turn.
+    """
     return min(SLICE_MS_MAX, max(SLICE_MS_MIN, since_ms * share))
 
 
 def pause_s(overrun_ms: float, share: float) -> float:
-    """How long requests have the event loop after a slice that took so much longer than it should.
+    """Returns the seconds for which requests get the event loop after a slice of background work that ran `overrun_ms` too
+    long.
 
-    A large record cannot be divided. Without a longer pause, a large frame would need a whole flush to pass its link.
+    `share` is the background work's share of the time. A slice overruns because a large record cannot be divided. Without a
+    longer pause, a large frame would need a whole flush to pass its link.
     """
     return max(SLICE_MS_MIN / min(0.5, share), overrun_ms / max(1.0, share)) / 1000
 
 
 class Turn:
-    """Opens and ends the turns of one event loop, and runs the timers of the node. Calls `after_turn` at the end of each turn.
+    """Groups the inputs of one round of the event loop into a *turn* of the node, and runs the node's timers and background
+    work.
 
-    `durations` has the length of each turn, which is how long new inputs waited. `lags` has how late the timers were, for
-    whatever reason: a long turn, a busy processor, a machine that stood still.
+    It calls `after_turn` at the end of each turn. `durations` has the length of each turn, which is how long new inputs
+    waited. `lags` has how late the timers were, for whatever reason: a long turn, a busy processor, a machine that stood
+    still.
     """
 
     def __init__(
@@ -112,7 +126,10 @@ class Turn:
         self._after_pause: list[Callable[[], None]] = []
 
     def enter(self) -> None:
-        """Opens a turn if none is open. Call it before every input."""
+        """Opens a turn if none is open: it tells the node the time, and schedules the turn's end. Call it before every input.
+
+        Within an open turn, it renews the time only if the process has stood still meanwhile.
+        """
         if self._open and _clock() * 1000.0 < self._pause_check_ms:
             return
         wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
@@ -128,23 +145,32 @@ class Turn:
         self._node.begin(wall_ms, now_ms, past_ms)
 
     def enter_clients(self) -> None:
-        """The same for requests of clients, whose stamps need the exact time."""
+        """Opens a turn for requests of clients. If a turn is already open, it advances the node's clock, since writes need
+        exact timestamps.
+        """
         was_open = self._open
         self.enter()
         if was_open:
             self._node.advance(self._past_ms + elapsed_ms() - self.began_ms)
 
     def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
-        """Measures the time from the start of this turn until no reply is None, and counts it `weight` times."""
+        """Starts to time a batch of commands, from the start of this turn until the end of the turn after which no entry of
+        `replies` is None.
+
+        The duration is then added to `durations`, `weight` times. Nothing is timed while MEASUREMENTS_MAX batches are open.
+        """
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
     def call_after_pauses(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` soon after each pause of the process."""
+        """Registers a callback that runs soon after each time that the process is found to have stood still."""
         self._after_pause.append(callback)
 
     def _has_paused(self, now_ms: float) -> bool:
-        """Returns whether the process has stood still since the last turn began, and tells the node."""
+        """Returns whether the process has stood still since the last turn began, as under SIGSTOP.
+
+        The node judges the gap. If it was a pause, this logs a warning and schedules the callbacks of `call_after_pauses`.
+        """
         assert self._busy_time is not None
         self._pause_check_ms = now_ms + PAUSE_CHECK_MS
         gap_ms = now_ms - self.began_ms
@@ -156,7 +182,7 @@ class Turn:
         return True
 
     def start(self) -> None:
-        """Starts the timers."""
+        """Starts to run the node's timers, and to watch for pauses of the process."""
         self._busy_time = BusyTime()
         self.began_ms = self._pause_check_ms = elapsed_ms()
         self._set_timer(elapsed_ms())
@@ -170,7 +196,7 @@ class Turn:
         self._timer = self._loop.call_later(max(0.0, delay_ms) / 1000, self._run_timers)
 
     def stop(self) -> None:
-        """Stops the timers. An open turn still ends."""
+        """Stops the node's timers and the background work. A turn that is open still ends as usual."""
         self._stopped = True
         self._set_for_ms = -inf
         self._pause_check_ms = inf
@@ -181,7 +207,7 @@ class Turn:
                 timer.cancel()
 
     async def ended(self) -> None:
-        """Returns when no turn is open."""
+        """Waits until no turn is open."""
         while self._open:
             await asyncio.sleep(0)
 
@@ -213,7 +239,10 @@ class Turn:
                     durations.add((ended_ms - began_ms) / 1000, weight)
 
     def _run_timers(self) -> None:
-        """The end of their turn sets the next time."""
+        """Runs the node's due timers in a turn, and starts a slice of background work unless one is scheduled.
+
+        The end of that turn schedules the next call.
+        """
         delay_ms = max(0.0, elapsed_ms() - self._timer_ms)
         self.lags.add(delay_ms / 1000)
         self._timer = None

@@ -22,7 +22,7 @@ THREADS = 7
 async def result_of(
     submit: Callable[[Callable[[], T], Callable[[T | BaseException], None]], None], work: Callable[[], T]
 ) -> T:
-    """Gives `work` to a worker, and returns or raises what it does."""
+    """Runs `work` in a worker's thread through `submit`, and returns its result or raises its exception."""
     results: asyncio.Queue[T | BaseException] = asyncio.Queue()
     submit(work, results.put_nowait)
     result = await results.get()
@@ -65,7 +65,11 @@ class ThreadWorker:
             self._threads[-1].start()
 
     async def close(self, *others: ThreadWorker) -> None:
-        """Waits for all work and its results, including work that these submit; then ends the threads. Also of `others`."""
+        """Waits until this worker and the `others` have finished all work and delivered all results, and then ends their
+        threads.
+
+        That includes further work which the results submit.
+        """
         # The turn that a result has opened may submit more before this resumes.
         while busy := [each for each in (self, *others) if each._pending]:
             await busy[0]._idle.wait()
@@ -85,7 +89,11 @@ class ThreadWorker:
                 self._loop.call_soon_threadsafe(self._deliver)
 
     def _run_next(self) -> bool:
-        """A function of its own, so that an idle thread holds no state, which would keep its pages on the disk (S10)."""
+        """Waits for the next job, runs it, and queues its result or exception. Returns False if the thread is to end instead.
+
+        It is a function of its own so that an idle thread keeps no reference to the last job, which could keep a record's
+        pages on the disk (S10).
+        """
         if (job := self._jobs.get()) is None:
             return False
         work, done = job
