@@ -4,6 +4,10 @@
 
 The reserve is a number, and not a file. core/keyspace/full_disks.py refuses growth by it, and the store makes room by it.
 A measurement can be late, above all on a busy node. So all that was logged since its start is taken off the room that it found.
+
+The node measures every second, and up to twenty times a second as the room shrinks. A fast writer could outrun even that, so
+the node also takes off the space that it needs to flush what it has logged. On btrfs, a node whose room is short forces a
+commit before it measures (storage/volume.py). A file system without a size always counts as ample.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ early enough for that. But release 0.7.0 did not, and another program may have t
     a store opens on the oldest segment alone ─▶ it flushes ─▶ the segment is removed ─▶ RocksDB compacts ─▶ the next segment
 
 A segment ends between two turns, so each step is a flush that the node could have made at that time. A crash loses nothing.
+
+A start takes this way if the log is larger than a quarter of the free space. These flushes delete no freed page, because a
+later segment may need the page.
 """
 
 from __future__ import annotations

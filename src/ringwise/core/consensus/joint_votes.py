@@ -2,6 +2,9 @@
 
 The vote is copied on write: before any other step uses one of the groups, the acceptor gives that group its own copy.
 
+The groups also get votes of their own when the lease of the transaction ends, and after a start. So recovery has to know only
+single groups. With more than three owners, the groups get their own votes at once.
+
 Invariants
 * An open joint vote is later than whatever else this owner knows of its groups. It is taken apart as a whole, or not at all.
 * A group in `settled` has no votes of its own.

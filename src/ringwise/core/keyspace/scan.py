@@ -9,6 +9,11 @@ If the client wants only names, a key on which the owners agree needs no read (v
 A cursor is a position (core/data/keys.py): the slot of a key, and the first bits of its hash. Slots count from the first one of
 the bucket. No node keeps state for a cursor. A scan begins and ends with 0.
 
+An owner that has just returned cannot skip empty slots until its counts are up to date, so it would keep every page short. It
+is a *straggler* if it names keys in slots that the other owners skip, and its answer covers less than a quarter of the range of
+each other answer. The scan then asks a quorum without the straggler. If that quorum is slow or fails, the scan asks the
+straggler again. Each of these attempts has the whole request timeout.
+
 Invariants
 * A key that exists during the whole scan is never missed: the W owners that acknowledged it and the R owners that name their keys
   have one in common (R + W > N).

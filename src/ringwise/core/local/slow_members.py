@@ -7,6 +7,8 @@ Only a node itself can tell a slow disk from a long queue, and only the others c
 repeated for as long as it is true. So a lost message, a restart or a recovery needs no care.
 
 To choose a member last costs little, so that begins after half a second. The note in `status` waits until the delay has lasted.
+
+`status` names a peer after fifty rounds of probes have found a delay of 100 ms while the witnesses were quick.
 """
 
 from __future__ import annotations

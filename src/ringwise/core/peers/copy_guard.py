@@ -4,10 +4,17 @@ Each Hello has the lineage of its sender (core/cluster/lineage.py), and the proc
 the same reason to refuse a link. A link may outlive its process, so it counts against a second process only once it has answered:
 
     second process                       peer                         first process
-          |── Hello ──────────────────────▶|── TellDiskMark ───────────────────▶|
+          |── Hello ──────────────────────▶|── TellDiskMark ───────────────▶|
           |◀─ Hello: there is a link ──────|                                |    Undecided: its clients wait
-          |                                |◀─ DiskMarkReply ───────────────────|    Without an answer, the peer breaks that link.
+          |                                |◀─ DiskMarkReply ───────────────|    Without an answer, the peer breaks that link.
           |◀─ Hello: it has answered ──────|                                     Duplicate
+
+The peer breaks a silent link to the first process after two request timeouts. The clients of the second process wait until that
+process has dialled the peer again.
+
+A disk mark may overtake a Hello, because the two travel over different links. The peer refuses such a Hello, too, and the link
+is dialled again. The Hello counts as outdated only if it is from another process than the one last accepted, or if the disk
+mark arrived more than five seconds ago.
 
 Invariants
 - A node gives up only before it has served with a link to a member, and only on the word of a peer that it accepts itself.

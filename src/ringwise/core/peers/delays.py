@@ -4,6 +4,10 @@ The times of ordinary requests cannot be compared, because they differ in size a
 of no keys, which waits only for the link and for the peer's event loop. So a slow request only makes its peer a *suspect*, and
 this node then probes the suspects and a few *witnesses*. While all requests are answered quickly, it sends no probes.
 
+Probing begins after an answer that took 10 ms. The node probes that peer, and one witness on each of up to five other machines,
+ten times a second, or less often if the witnesses are slow. A peer is delayed if five of its last twenty samples, and one of
+its last eight, reach both 10 ms and four times the usual delay of the witnesses.
+
 Invariant: a peer counts as delayed only in comparison with the witnesses. So a node that is slow itself, or has a bad link,
 finds no delayed peer, and neither does a node of a cluster whose members are all slow.
 """

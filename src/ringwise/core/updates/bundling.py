@@ -2,6 +2,9 @@
 its rounds. Those of one turn are a bundle, with one receipt (R19). A bundle needs a majority, and only steps of one level
 share a round. So the first owner bundles its own commands, too.
 
+Small bundles cost more than they save. So a node needs one more waiting command for each other key that it is updating before
+it begins to forward. It stops forwarding after four bundles in a row that had a single command.
+
 Invariants
 * Only a command that has certainly not run there runs here.
 * No command passes a plain SET of this node (B1).

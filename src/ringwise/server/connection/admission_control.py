@@ -11,6 +11,10 @@ requests take, as a congestion window does.
 
 It also watches whether the clients of these requests wait for their replies (patience.py).
 
+On an idle node, requests wait for a disk or for another node, and a request is *late* after half a request timeout. On a busy
+node, twice as many permits get half the time, so 50 permits get a tenth of the timeout. In both cases, a request also gets the
+time of four round trips to the farthest data centre.
+
 Invariant: only a request whose client has closed its connection is dropped.
 """
 

@@ -1,4 +1,9 @@
-"""The summary of one bucket: for each slot, the leaves and the root of its Merkle tree, and its counts."""
+"""The summary of one bucket: for each slot, the leaves and the root of its Merkle tree, and its counts.
+
+In memory, a bucket has entries only for the slots that it uses, and has all 64 leaves only in slots where it uses more than
+eight. A flush reads the entries in place, and frees the empty entries for other slots. A write during the flush copies only the
+entry that it changes (S9).
+"""
 
 from __future__ import annotations
 

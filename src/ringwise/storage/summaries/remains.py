@@ -2,6 +2,9 @@
 
     read ─▶ its remains serve both checks and the drop ─▶ gone: its last entry in the expiry index needs no read either
 
+The remains of a record are its checksum, its dots and its counts. Large collections, paged strings and linearizable keys have
+no remains, so the store reads their records each time.
+
 Invariant: once the journal of the summaries is folded, remains are those of the present record, and a row that is gone has none:
 each write strikes both out.
 """

@@ -6,6 +6,10 @@ The rows of absent fields stay until they are collected (V8), which waits for ev
     *lasting* fields          are in no index, but the sizes of the trees give their number. The search tries likely names first,
                               and ends when it has so many
 
+A read of many fields lists the living fields in this way if they take at most 32 MiB. The likely names are those that the last
+search has found, and those of recent changes. If some lasting fields are still missing, as after a start, the search passes
+over the encoded rows, in slices.
+
 Invariant: each name is checked against its row. So a wrong guess costs time, and never changes the result.
 """
 
