@@ -196,6 +196,11 @@ class Admission:
             await asyncio.sleep(POLL_S)
 
     async def _join(self) -> None:
+        """Asks the seeds for admission until this empty node has a topology, or founds the cluster if the other empty nodes
+        choose it.
+
+        It logs why it waits, and raises StartError for a refusal that no further attempt could change.
+        """
         node = self._node
         paxos = self._node.paxos
         peers = self._peers

@@ -61,6 +61,8 @@ def tune_garbage_collector() -> None:
 
 
 def keep_shrinking_pools() -> None:
-    """Frees the idle resources that a burst of Lua scripts has left in their pool, now and then every SHRINK_EVERY_S."""
+    """Frees a spare Lua interpreter that has long been idle, now and then every SHRINK_EVERY_S. A burst of scripts leaves
+    such spares.
+    """
     shrink_pool()
     asyncio.get_running_loop().call_later(SHRINK_EVERY_S, keep_shrinking_pools)

@@ -97,6 +97,7 @@ class Dialer:
         self._wake.set()
 
     def fail(self, reason: str) -> None:
+        """Records why the last attempt has failed. The reason is logged only if it differs from the previous reason."""
         self.found = b""
         self.hello = None
         if reason != self.failure:

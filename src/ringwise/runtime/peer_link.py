@@ -227,6 +227,7 @@ class PeerLink(asyncio.Protocol):
         self._hello_timer.cancel()
 
     def refuse(self, reason: str) -> None:
+        """Closes the link, and records the reason."""
         self.close_reason = reason
         if self._transport is not None and (self.hello is not None or self._dialled is None):
             log.warning("link_closed", peer=self._name(), reason=reason)
@@ -236,6 +237,7 @@ class PeerLink(asyncio.Protocol):
             self.abort()
 
     def end_probe(self) -> None:
+        """Closes the link without a failure, because the peer's Hello was all that this node needed."""
         self.is_probe = True
         self.close_reason = "it has told who it is"
         self.abort()

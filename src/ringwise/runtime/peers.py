@@ -187,6 +187,11 @@ class Peers:
         return PeerLink(self, dialer.address, partial(self._judge, dialer), is_quiet)
 
     def _judge(self, dialer: Dialer | None, link: PeerLink, hello: Hello) -> None:
+        """Decides from a peer's Hello whether to accept the link, to refuse it, or to close it because the Hello was all that
+        was needed.
+
+        `dialer` is None if the peer has dialled.
+        """
         reason = self.node.check_hello(hello, link)
         if isinstance(reason, Copy):
             self._refuse_copy(dialer, link, reason)

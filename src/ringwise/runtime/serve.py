@@ -535,6 +535,9 @@ class Process:
     # -- after each turn
 
     def _after_turn(self) -> None:
+        """Does the runtime's work after each turn: it sends gossip, logs conditions, resumes clients, and follows a new
+        topology.
+        """
         if self._node.copy_guard.verdict is not None:
             self._stop.set()
             self._node.liveness.datagrams.clear()

@@ -212,6 +212,9 @@ class Turn:
             await asyncio.sleep(0)
 
     def _end(self) -> None:
+        """Ends the open turn: the node logs and sends its batch. Then it records the durations, and sets the timer earlier if
+        necessary.
+        """
         self._open = False
         try:
             self._node.end_turn()
@@ -273,6 +276,7 @@ class Turn:
         self._run_slice_now()
 
     def _run_slice_now(self) -> None:
+        """Runs one slice of the store's background work, and schedules the next slice if work is left."""
         self._slice_timer = None
         try:
             self.enter()

@@ -161,6 +161,7 @@ class Simulation:
             self.violations += check_datacenters(cluster)
 
     def form(self) -> None:
+        """Starts all machines, under faults if the scenario says so, and waits until every node knows all members."""
         cluster = self.cluster
         for machine in cluster.machines:
             machine.start()
@@ -196,6 +197,9 @@ class Simulation:
         return [Ending(reading, self.cluster.replicas(reading.key)) for reading in readings]
 
     def _expect(self, done: Callable[[], bool], failure: str) -> None:
+        """Lets virtual time pass until `done()` is true. Raises AssertionError with the text `failure` after
+        EXPECT_TIMEOUT_MS.
+        """
         if not self._scheduler.run_until(done, EXPECT_TIMEOUT_MS, 50):
             raise AssertionError(failure)
 

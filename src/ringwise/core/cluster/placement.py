@@ -442,6 +442,7 @@ class _Planner:
                 self.place(nodes, position, overflow[gap])
 
     def even_out(self) -> None:
+        """Moves copies of slots between nodes until each node holds its fair share, rounded down or up."""
         segments = segments_of(self.lists)
         starts = [segment.start for segment in segments]
         set_of = _numbered(list(map(frozenset, self.lists))) if len(self.members) >= SETS_FROM_MEMBERS else []

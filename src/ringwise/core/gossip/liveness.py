@@ -117,6 +117,7 @@ class Liveness:
         self._peers.set_dead(self._peers.dead.intersection(members))
 
     def _drain(self) -> None:
+        """Applies the protocol's changes of members' states, passes its packets on for sending, and sets the timer."""
         membership = self._membership
         if membership.changes:
             changes = membership.changes

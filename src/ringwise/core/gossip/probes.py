@@ -113,7 +113,7 @@ class Probes:
         return to_nack
 
     def postpone(self, milliseconds: float) -> None:
-        """Moves all deadlines back by the length of a pause of this process, during which it could not read answers."""
+        """Delays all deadlines by the length of a pause of this process, during which it could not read answers."""
         for each in self._unfinished():
             each.due_ms += milliseconds
             each.ends_ms += milliseconds

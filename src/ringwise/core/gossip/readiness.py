@@ -149,6 +149,9 @@ class Readiness:
         return None
 
     def _shortfall(self) -> str | None:
+        """Returns a text on this node's severe conditions, or else on the slots for which it reaches no majority. Returns
+        None if it has neither.
+        """
         if self._faults or self._slots == SLOTS:
             return "; ".join(self._faults) or None
         return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"

@@ -27,6 +27,8 @@ class Connections(Protocol):
 
 
 class ReadyProbes:
+    """Asks the other members how well they serve while this node starts or is impaired, and answers their probes."""
+
     def __init__(self, peers: Peers, readiness: Readiness, conditions: Conditions) -> None:
         self._peers = peers
         self._readiness = readiness

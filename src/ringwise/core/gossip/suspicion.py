@@ -52,9 +52,7 @@ class Suspicion:
         return True
 
     def postpone(self, milliseconds: float) -> None:
-        """Moves the deadlines back by the length of a pause of this process, during which it could not read the suspect's
-        answers.
-        """
+        """Delays the deadlines by the length of a pause of this process, during which it could not read the suspect's answers."""
         self._since_ms += milliseconds
         if self.last_ping_ends_ms is not None:
             self.last_ping_ends_ms += milliseconds

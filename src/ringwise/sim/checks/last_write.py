@@ -148,6 +148,7 @@ def _can_reach(pop: Operation, element: bytes, writes: Sequence[Operation], show
 
 
 def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterator[Effect]:
+    """Yields what each write may have done to one part of a key, beginning with the part's absence before all writes."""
     yield Effect(None, None, -inf, -inf, False)
     for write in writes:
         name, *arguments = write.call
@@ -222,6 +223,7 @@ def _written(write: Operation) -> Parts:
 
 
 def _shown(kind: str, reply: Any) -> Parts:
+    """Splits the reply to a read of a key of this kind into the key's parts, each with its value."""
     if not reply:
         return {}
     if kind == "counter":
