@@ -110,7 +110,7 @@ class Credentials:
             raise result
         assert self.passwords is not None
         before = self._peer_keys
-        (lines, admin_lines, self._peer_keys) = result
+        lines, admin_lines, self._peer_keys = result
         self.passwords.set_digests(lines, admin_lines)
         conditions.clear("passwords_unusable")
         log.info("passwords_reloaded", count=len(lines) + len(admin_lines))

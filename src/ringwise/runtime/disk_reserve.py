@@ -169,7 +169,7 @@ class ReserveWatch:
             return
         store = self._store
         disks = self._disks
-        (free, reserve, stored) = last.own
+        free, reserve, stored = last.own
         logged = store.position - last.position
         own = Space(max(0, free - logged), reserve + store.flush_factor * logged, stored + logged)
         disks.measured(self._volume, own, self._was_erased_since(last) or self._flushed.takes_space)

@@ -218,7 +218,8 @@ class HttpServer:
         self.loop = loop
         self._node = node
         self._clients = clients or Clients()
-        self._turn, self._admission = turn, self._clients.admission_at(node)
+        self._turn = turn
+        self._admission = self._clients.admission_at(node)
         self._tls = tls
         self.limits = limits
         self.connections: set[_Connection] = set()

@@ -49,7 +49,8 @@ def candidates(maps: str) -> Iterator[int]:
     start = end = 0
     for line in [*maps.splitlines(), ""]:
         fields = line.split()
-        anonymous = len(fields) >= 5 and fields[1] == "rw-p" and fields[4] == "0" and fields[5:] in ([], ["[heap]"])
+        is_private_and_writable = len(fields) >= 5 and fields[1] == "rw-p"
+        anonymous = is_private_and_writable and fields[4] == "0" and fields[5:] in ([], ["[heap]"])
         first, last = (int(text, 16) for text in fields[0].split("-")) if anonymous else (0, 0)
         if anonymous and first == end:  # neighbours, which the kernel has not merged
             end = last

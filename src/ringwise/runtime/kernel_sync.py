@@ -124,7 +124,7 @@ class KernelSync:
 
     def _finish(self, context: _Context) -> None:
         assert self._running is not None
-        (file, done) = self._running
+        file, done = self._running
         self._running = None
         file.syncs.end(file.descriptor)
         try:

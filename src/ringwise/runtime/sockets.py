@@ -121,11 +121,8 @@ def send_at_once(sock: socket.socket) -> None:
     """
     with suppress(OSError):  # the peer is gone already, or the system has no other congestion control
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if (
-            sock.family == socket.AF_INET
-            and sock.getpeername()[0].startswith("127.")
-            and hasattr(socket, "TCP_CONGESTION")
-        ):
+        is_loopback = sock.family == socket.AF_INET and sock.getpeername()[0].startswith("127.")
+        if is_loopback and hasattr(socket, "TCP_CONGESTION"):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
 
 

@@ -261,7 +261,7 @@ class Turn:
         self._gap_ends_ms = elapsed_ms() + TIMER_GAP_MS
 
     def _note_load(self) -> None:
-        (then_ms, busy_s) = self._load_noted
+        then_ms, busy_s = self._load_noted
         self._load_noted = (self.began_ms, self.durations.sum_s)
         self._background.budget.note_load((self.durations.sum_s - busy_s) * 1000, self.began_ms - then_ms)
 

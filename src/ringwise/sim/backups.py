@@ -86,7 +86,8 @@ class Backups:
             node.keep_records(False)
         snapshots = [each for each in results if isinstance(each, Snapshot)]
         if holds() and len(snapshots) == len(nodes):
-            self.backup, self.ended_ms = Backup(snapshots), cluster.scheduler.now_ms
+            self.backup = Backup(snapshots)
+            self.ended_ms = cluster.scheduler.now_ms
             yield "the backup is finished", 0.0
 
 

@@ -207,7 +207,9 @@ class ModelEngine:
         rows = [*medium.records, *medium.summaries]
         medium.write((key, b"") for key in rows if any(block.covers(key) for block in medium.bad_blocks))
         self.damage.add_lost(medium.bad_blocks)
-        medium.bad_blocks, medium.lost, self.damage.tables = [], self.damage.lost, frozenset()
+        medium.bad_blocks = []
+        medium.lost = self.damage.lost
+        self.damage.tables = frozenset()
 
     def check_blocks(self, start: bytes, end: bytes, error: type[Exception] = BlockDamaged) -> None:
         """Raises `error`, and notes the damage, if a bad block covers any key with start <= key < end."""

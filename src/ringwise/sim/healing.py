@@ -116,7 +116,8 @@ class HealingSimulation(Simulation):
             self._pass(3 * INTERVAL_MS)
         for machine, image in zip(victims, images, strict=True):
             machine.crash(self.scenario.power)
-            machine.seed, machine.spare = rng.choice(others).name, self.kind == "dead"
+            machine.seed = rng.choice(others).name
+            machine.spare = self.kind == "dead"
             if self.kind == "empty":
                 machine.lose_disk(machine.seed)
             elif self.kind == "restored":

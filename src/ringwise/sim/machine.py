@@ -234,8 +234,11 @@ class Machine:
         """Kills the process and empties the disk. The next process asks the machine `seed` to let it join."""
         if self.up:
             self._end("killed, its disk is lost", False)
-        self.disk, self.medium = TornDisk(self._rng, partial(self.count_down, "step")), Medium()
-        self.seed, self.member_name, self.runs_copy = seed, self.name, False
+        self.disk = TornDisk(self._rng, partial(self.count_down, "step"))
+        self.medium = Medium()
+        self.seed = seed
+        self.member_name = self.name
+        self.runs_copy = False
 
     def image(self) -> DiskImage:
         """Returns a snapshot of all that the machine stores. The process may be running."""
@@ -436,7 +439,8 @@ class Machine:
         self._worker = VirtualWorker(self.later, rng, lambda: self.work_ms * rng.uniform(0.2, 2.0), self.begin_turn)
         engine = ModelEngine(self.medium, is_cached=True, on_step=partial(self.count_down, "step"))
         store = WitnessedStore(disk, engine, self._worker, self._store_config, self._clock_ms)
-        store.witness, store.name = world.witness, self.name
+        store.witness = world.witness
+        store.name = self.name
         store.wall_ms = lambda: EPOCH_MS + LATEST_CLOCK_MS + int(world.scheduler.now_ms)
         identity.begin(store.position, rng.randbytes)
         peer_port, port, http_port = (first + self.world.on_host(self.host).index(self) for first in PORTS)
@@ -492,7 +496,8 @@ class Machine:
         """
         if due_ms != self._timer_ms:
             return
-        self._timer_ms, self._gap_ends_ms = inf, self.world.scheduler.now_ms + self.world.timer_gap_ms
+        self._timer_ms = inf
+        self._gap_ends_ms = self.world.scheduler.now_ms + self.world.timer_gap_ms
         self._timer_runs += 1
         is_between_turns = not (self._turn_open or self._node.peers.turn.asked)
         self.begin_turn()

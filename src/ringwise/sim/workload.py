@@ -229,7 +229,8 @@ class Client:
             self._give_up("no answer in time")
 
     def _connect(self, server: Machine) -> None:
-        self._connection, self._node = server.connect(self), server.name
+        self._connection = server.connect(self)
+        self._node = server.name
         self._datacenter = server.datacenter
 
     def _check_timeout(self, round_number: int) -> None:
@@ -358,7 +359,8 @@ class Client:
                 operation.sequence = last.sequence
                 operation.amount = last.amount
             else:
-                operation.sequence, operation.amount = last.sequence + 1 if last else 1, workload.next_bit(key)
+                operation.sequence = last.sequence + 1 if last else 1
+                operation.amount = workload.next_bit(key)
             self._numbered[key] = operation
         return operation
 

@@ -95,7 +95,9 @@ class Bucket:
         changed.
         """
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
-        self.rules, self.label, self.evicts = rules, rules.label, rules.evicts
+        self.rules = rules
+        self.label = rules.label
+        self.evicts = rules.evicts
         self.merge = rules.policy.removeprefix(MERGE) if rules.policy.startswith(MERGE) else ""  # its merge function
         self.prefix = incarnation.prefix  # of its row keys
         self.row_key = incarnation.row_key

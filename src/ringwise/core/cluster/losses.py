@@ -83,11 +83,8 @@ def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
     datacenter_of = {member.id: member.dc for member in document.members}
     for number in document.used_numbers:
         lists, phase = document.routes[number]
-        if (
-            phase == SWITCHED
-            and any(owner in lost for owner in lists[0])
-            and _is_stuck(lists[0], silent, datacenter_of)
-        ):
+        waits_for_lost_owner = phase == SWITCHED and any(owner in lost for owner in lists[0])
+        if waits_for_lost_owner and _is_stuck(lists[0], silent, datacenter_of):
             return False
     return not needs_recovery(document, lost)
 

@@ -394,11 +394,8 @@ class Paxos:
         if document is None or self._proposals or (changed := raise_format(document)) is None:
             return
         is_first = next(filter(self._is_up, self.topology.members), None) == self.me
-        if (
-            is_first
-            and self.voters_up >= document.majority()
-            and not self.topology.older_members(changed, changed.format)
-        ):
+        may_propose = is_first and self.voters_up >= document.majority()
+        if may_propose and not self.topology.older_members(changed, changed.format):
             self.propose(raise_format, lambda _: None, now_ms)
 
     def _prepare(self, own: bytes) -> None:

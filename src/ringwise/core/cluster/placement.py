@@ -408,7 +408,8 @@ class _Planner:
         from its first slot, so that the virtual nodes within the segment do not split it.
         """
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
-        loads, segments = self.loads, segments_of(self.lists)
+        loads = self.loads
+        segments = segments_of(self.lists)
         # If all nodes are full, the slots of a segment that take the same walk overload the same node.
         overflow: dict[Hashable, int] = {}
         # Slots before one virtual node take the same walk. The last one, by its start and the list before it, and what it placed.

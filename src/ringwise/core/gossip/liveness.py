@@ -48,7 +48,8 @@ class Liveness:
         self._topology = topology
         self._epoch = 0  # whose members the protocol has
         self._membership = Membership(member.id, _address(member), started_ms, preset, rng, believes)
-        self.state, self.incarnation = self._membership.state, self._membership.incarnation
+        self.state = self._membership.state
+        self.incarnation = self._membership.incarnation
         self._timer = peers.timers.add(self._handle_timer)
 
     def _handle_timer(self) -> float:

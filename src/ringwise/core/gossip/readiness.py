@@ -124,7 +124,9 @@ class Readiness:
         up = [member for member in topology.members if member != self._me and self._is_up(member)]
         view = topology.epoch, up, len(self._faults)
         if self._view != view:
-            self._view, self.up, self._slots = view, up, self._slots_with_majority({self._me, *up})
+            self._view = view
+            self.up = up
+            self._slots = self._slots_with_majority({self._me, *up})
             self.reports.clear()
             self.missed.clear()
         if self.stage == SETTLED or self.absence():

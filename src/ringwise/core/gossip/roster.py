@@ -61,7 +61,8 @@ class Peer(msgspec.Struct):
 
     def apply(self, update: Update) -> None:
         if update.incarnation > self.incarnation:
-            self.state, self.announced_address = update.state, update.address
+            self.state = update.state
+            self.announced_address = update.address
         else:
             self.state = max(self.state, update.state)
             self.announced_address = _greater(self.announced_address, update.address)

@@ -238,11 +238,8 @@ def _check_order(key: KeyHistory) -> Iterator[Violation]:
             if operation.level in ("strong", "local_strong"):
                 for other, before in strong:
                     later = other.before(operation) and not key.flushes.may_remove(other, operation)
-                    if (
-                        later
-                        and other.shares_owners(operation)
-                        and any(covered.get(actor, 0) < counter for actor, counter in before.items())
-                    ):
+                    must_cover = later and other.shares_owners(operation)
+                    if must_cover and any(covered.get(actor, 0) < counter for actor, counter in before.items()):
                         text = f"{operation} covers {show_vector(covered)}, and {other} covered {show_vector(before)}"
                         yield key.violation("backwards", text, other, operation)
                 strong.append((operation, covered))
@@ -338,7 +335,8 @@ def _check_scans(key: KeyHistory) -> Iterator[Violation]:
         for write in key.operations:
             is_met = all(page.shares_owners(write) for page in scan.pages)
             lasting = write.writes and write.kind != "delete" and write.outcome == "ok"
-            if lasting and write.ended_ms < scan.began_ms and scan.r + write.w > N and is_met:
+            must_be_seen = write.ended_ms < scan.began_ms and scan.r + write.w > N and is_met
+            if lasting and must_be_seen:
                 stamp = min((version.stamp for version in key.versions_of(write)), default=inf)
                 deleted = any(each.stamp >= stamp and each.time_ms <= scan.ended_ms for each in tombstones)
                 if stamp < inf and not deleted:
