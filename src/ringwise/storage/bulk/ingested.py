@@ -21,6 +21,7 @@ from ringwise.storage.pages.reader import Fork
 ROW_BYTES = 90  # CPython spends so much on a row, beside its bytes.
 FLUSHED_ROWS = 256  # A flush writes so many in a fraction of a slice.
 FLUSHED_BYTES = 128 * 1024
+FREED_ROWS = 1_000  # To free so many takes a fraction of a slice.
 
 
 class Columns(NamedTuple):
@@ -76,6 +77,18 @@ class IngestedRows:
                 yield run
                 run = []
                 run_bytes = 0
+
+    def free(self) -> Iterator[None]:
+        """Frees the rows after their flush. It yields in between, because to free all at once would hold the event loop."""
+        columns = self.page_rows
+        self.page_rows = []
+        count = 0
+        while columns or self.records:
+            columns = columns or self.records.popitem()[1]
+            count += len(columns.pop().keys) if columns else 0
+            if count >= FREED_ROWS:
+                count = 0
+                yield
 
     def drop(self, is_void: Callable[[bytes], bool]) -> None:
         """Removes the rows of void incarnations."""
@@ -160,9 +173,7 @@ class IngestedLayers:
         flushed = self._frozen
         self._frozen = IngestedRows()
         flushed.is_flushed = True
-        flushed.records = {}
         flushed.pages = []
-        flushed.page_rows = []
         self.slots = set(self.new.records)
         waiting = self._waiting
         self._waiting = []

@@ -205,6 +205,7 @@ class Flush:
 
     def _move(self) -> Iterator[None]:
         yield from self._pages.commit()
+        yield from self._ingested.free()
         tables = self._tables
         moved = 0
         for slot in _used_slots(tables):
