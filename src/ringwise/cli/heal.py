@@ -1,4 +1,4 @@
-"""`ringwise heal`: turns healing on or off (docs/operate/healing.md)."""
+"""`ringwise heal`: turns healing on or off (docs/operate/recovery.md)."""
 
 from __future__ import annotations
 

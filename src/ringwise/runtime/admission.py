@@ -168,7 +168,7 @@ class Admission:
         return (
             f"this directory is that of {self._node.name} at {recorded}, whose cluster runs at {running}, but no seed "
             f"({self._seeds_text()}) has a link to that cluster. If {self._node.name} has moved here, add --join {running}. "
-            "If this is a copy, stop it, and use 'ringwise backup' and 'ringwise restore' (docs/operate/copies.md)"
+            "If this is a copy, stop it, and use 'ringwise backup' and 'ringwise restore' (docs/operate/recovery.md)"
         )
 
     def _warn_of_move(self) -> None:
@@ -177,7 +177,7 @@ class Admission:
         log.warning(
             "moved",
             message=f"this directory takes the place of {name}, which ran at {recorded}. If it is a copy, the cluster "
-            "refuses the original from now on (docs/operate/copies.md)",
+            "refuses the original from now on (docs/operate/recovery.md)",
         )
 
     async def check_versions(self) -> None:

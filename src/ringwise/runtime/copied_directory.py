@@ -1,4 +1,4 @@
-"""What a node says when it ends because its data directory is a copy (T9, docs/operate/copies.md)."""
+"""What a node says when it ends because its data directory is a copy (T9, docs/operate/recovery.md)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def refusal_of(
         return CopiedDirectory(
             f"{directory} is a copy of the directory of {name}, which is running. {rival}To add a member, start this node "
             f"on an empty directory, with --join and without the name {name}. To get a cluster of its own, start new nodes "
-            "on empty directories, and fill them with 'ringwise backup' and 'ringwise restore' (docs/operate/copies.md)"
+            "on empty directories, and fill them with 'ringwise backup' and 'ringwise restore' (docs/operate/recovery.md)"
         )
     whole = directory.parent if settings.shares_ports else directory
     if document is not None and has_only_copy(document, [verdict.member]):
@@ -47,7 +47,7 @@ def refusal_of(
             f"{directory} is an outdated copy: {witness} has seen a later state of {name}. {rival}Start {name} on its "
             "newest directory. If that is lost, keep this one, because it has the only copy of some slots: stop all members, "
             f"and run 'ringwise recover --snapshot' for each, here with '--data-dir {whole}'. Deleted keys may then come back "
-            "(docs/operate/copies.md)"
+            "(docs/operate/recovery.md)"
         )
     machine = " (or 'ringwise replace --machine' for all processes)" if settings.shares_ports else ""
     ask = f"{rival}Start {name} on that directory, or ask" if rival else "Ask"
@@ -55,5 +55,5 @@ def refusal_of(
         f"{directory} is an outdated copy: {witness} has seen a later state of {name}, so deleted keys could come back. "
         f"{ask} another member for 'ringwise replace {name}'{machine}, then start {name} on an empty directory with --join. "
         f"If all members were put back to snapshots, stop them, and run 'ringwise recover --snapshot --data-dir {whole}' "
-        "for each (docs/operate/copies.md)"
+        "for each (docs/operate/recovery.md)"
     )

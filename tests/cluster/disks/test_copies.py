@@ -1,4 +1,4 @@
-"""Copies of data directories harm nobody, and no honest start is taken for one (T9, docs/operate/copies.md)."""
+"""Copies of data directories harm nobody, and no honest start is taken for one (T9, docs/operate/recovery.md)."""
 
 import json
 import re
@@ -24,7 +24,7 @@ from tests.cluster.images import (
 
 pytestmark = pytest.mark.long
 
-MANUAL = (Path(__file__).parents[3] / "docs/operate/copies.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "docs/operate/recovery.md").read_text()
 SESSIONS = [f"session:{number}" for number in range(500)]
 ALARMS = "outdated", "second process", "two copies of the cluster"
 

@@ -1,4 +1,4 @@
-"""With healing on, real nodes come back without an operator, and copies for staging stay out (T10, docs/operate/healing.md)."""
+"""With healing on, real nodes come back without an operator, and copies for staging stay out (T10, docs/operate/recovery.md)."""
 
 import os
 import re
