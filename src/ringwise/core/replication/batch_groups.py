@@ -21,7 +21,10 @@ NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
-    """By the number of a set of owners: its part of the code of a batch. Entries are made when they are asked for."""
+    """Maps the number of a set of owners to the bits that it contributes to the code of a batch.
+
+    Sets with the same bits share their batches. An entry is computed when it is first asked for.
+    """
 
     __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
 
@@ -33,7 +36,7 @@ class BatchGroups(dict[int, int]):
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:
-        """The entry for a new batch, by what is known of the members now."""
+        """Returns the bits for a set of owners, after dropping all entries if the topology or the members' health has changed."""
         # hot path
         doubtful = self._peers.doubtful(self._topology.members)
         if self._epoch != self._topology.epoch or doubtful != self._doubtful:

@@ -27,7 +27,7 @@ class _Waiting:
     row_keys: frozenset[bytes]
     sent: Chunk
     stores: list[Callable[[Chunk], None]]  # it may come twice: as the changes of a step, and as their write (R12)
-    chunk: Chunk | None = None  # when it is ready
+    chunk: Chunk | None = None  # `sent` with its indexes, once they are made
 
 
 def _indexed(chunk: Chunk) -> Chunk:
@@ -35,7 +35,7 @@ def _indexed(chunk: Chunk) -> Chunk:
 
 
 class LargeWrites(NodeProtocol):
-    """The writes that wait at this owner."""
+    """Delays the writes that bring whole large collections to this owner, until a worker thread has indexed these."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -43,7 +43,10 @@ class LargeWrites(NodeProtocol):
         self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 
     def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
-        """Returns whether the write has to wait. Then `store` gets its chunk later, with the indexes."""
+        """Delays a write if it has large collections, or shares a key with a delayed write. Returns whether it has done so.
+
+        If so, `store` is called later with the indexed chunk. Otherwise the caller stores the chunk itself.
+        """
         for each in self.waiting:
             if each.sent == chunk:
                 each.stores.append(store)
@@ -65,6 +68,7 @@ class LargeWrites(NodeProtocol):
         self._store.compute(partial(_indexed, write.sent), self._made)
 
     def _made(self, chunk: Chunk | BaseException) -> None:
+        """Takes the worker's result, starts the next indexing, and stores the writes that no longer have to wait."""
         write, ends = self._unindexed.popleft()
         if self._unindexed:
             self._index_next()

@@ -41,11 +41,14 @@ class Merger(Protocol):
 
     @property
     def names(self) -> Sequence[str]:
-        """The functions that this node has."""
+        """Returns the names of the merge functions that this node has."""
         ...
 
     def run(self, name: str, values: Sequence[bytes], done: Callable[[Outcome], None]) -> None:
-        """Calls `done` once, in this turn or a later one."""
+        """Runs the merge function `name` on the values of siblings.
+
+        Calls `done` once, in this turn or a later one, with the merged value (bytes) or the reason for a failure (str).
+        """
         ...
 
 
@@ -59,7 +62,7 @@ class NoMerger:
 
 
 class MergeFunctions(NodeProtocol):
-    """The reads of buckets with a merge function."""
+    """Reads keys in buckets with a merge function, merges their siblings by that function, and writes the result back."""
 
     def __init__(self, shared: SharedState, reads: ReadCoordinator, writes: WriteCoordinator, merger: Merger) -> None:
         super().__init__(shared)
@@ -74,15 +77,18 @@ class MergeFunctions(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Whether no value is on its way from a function to the owners (V8)."""
+        """Returns whether no merge function is running, whose result would be written. Tombstone collection needs that (V8)."""
         return not self._running
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        """Reads one key."""
+        """Reads one key. If it has siblings, they are merged by the bucket's function before the sink gets the record."""
         self._reads.get(key, level, _Read(self, key, level, sink, index, bucket), 0, bucket)
 
     def merge(self, read: _Read, record: bytes) -> None:
-        """Answers the reader with the record of R owners, after its siblings were merged if there are any."""
+        """Runs the bucket's merge function on the siblings in `record`, and answers the reader when the result is written.
+
+        The reader gets `record` as it is if there is nothing to merge, or the function has recently failed on these siblings.
+        """
         siblings = versions.siblings(outline(record, self._now.wall_ms), self._now.wall_ms)
         name = read.bucket.merge
         if len(siblings) < 2 or not name or any(each.content_type in SELF_MERGING_TYPES for each in siblings):
@@ -101,6 +107,7 @@ class MergeFunctions(NodeProtocol):
             self._merger.run(name, values, partial(self._write, state, record, siblings[0]))
 
     def _write(self, state: State, record: bytes, newest: Sibling, outcome: Outcome) -> None:
+        """Writes the result of a merge function in the place of the siblings, or reports the function's failure."""
         reads = self._running.pop(state)
         limit = self._config.value_bytes_max
         if isinstance(outcome, bytes) and len(outcome) > limit:
@@ -124,6 +131,7 @@ class MergeFunctions(NodeProtocol):
         self._writes.write(first.key, write, first.level, _MergedWrite(reads, record), 0, first.bucket)
 
     def _fail(self, state: State, reads: list[_Read], record: bytes, reason: str) -> None:
+        """Reports a failed merge in the node's status, puts off the next try, and gives the readers the siblings."""
         self.failed += 1
         bucket = reads[0].bucket
         self._conditions.set(
@@ -141,7 +149,7 @@ class MergeFunctions(NodeProtocol):
 
 @dataclass(eq=False, slots=True)
 class _Read(Sink):
-    """The sink of one read."""
+    """The sink of one read in a bucket with a merge function. It hands the record to `MergeFunctions.merge`."""
 
     _functions: MergeFunctions
     key: bytes
@@ -157,7 +165,7 @@ class _Read(Sink):
         self._sink.reads_at_length(self._index)
 
     def show(self, record: bytes) -> None:
-        """Answers the client."""
+        """Gives the record to the client's sink, without a further merge."""
         self._sink.found(self._index, record)
 
     def fallback_counted(self, index: int) -> None:
@@ -186,6 +194,8 @@ class _MergedWrite(Sink):
             read.show(record)
 
     def failed(self, index: int, error: Failure) -> None:
-        """The outcome is unknown, so the readers get the siblings, and the next read merges them again."""
+        """Gives the readers the unmerged siblings, because the write of the merged value has failed. The next read merges
+        again.
+        """
         for read in self._reads:
             read.show(self._siblings)

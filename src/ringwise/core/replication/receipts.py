@@ -42,19 +42,22 @@ from ringwise.core.replication.routes import Run
 from ringwise.core.replication.shown import Shown
 from ringwise.core.sink import Sink
 
-REPEATS_MAX = 3  # at once
+REPEATS_MAX = 3  # So many repetitions follow at once, without a pause.
 # Request timeouts for which an unknown outcome waits for late owners, and between two tries. By then, TCP has given a link up.
 PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 10, 0.25
 _REPLYING = frozenset((COMMANDS, BUNDLE, *REPLYING))
-_HARMLESS_TWICE = frozenset(
-    (READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED)
-)  # their callers repeat them
+# These steps need no receipt: they may run twice, and their callers repeat them.
+_HARMLESS_TWICE = frozenset((READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED))
 _PASSING = frozenset((UnknownOutcome.code, QuorumNotReached.code, Busy.code))
 _ANY_TAG = b"g"  # for the receipts of a grouped bucket
 
 
 def may_learn_outcome(shared: SharedState, slot: int, level: Level, began_ms: float) -> bool:
-    """Returns whether a majority may still tell the outcome of a step that began at this time."""
+    """Returns whether it is worth asking again for the outcome of a step that began at `began_ms`.
+
+    It is while less than PATIENCE_TIMEOUTS request timeouts have passed, and a majority of the slot's owners may still
+    answer.
+    """
     topology = shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
     has_time = shared.now.now_ms < began_ms + PATIENCE_TIMEOUTS * shared.config.request_timeout_ms
@@ -69,7 +72,10 @@ def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, as
 
 
 class Receipts(NodeProtocol):
-    """Chooses the steps that get a receipt, and knows which are under way."""
+    """Forwards the steps that need a receipt, and tracks those under way.
+
+    A receipt is the stored reply of a step, by which a second owner knows that the step has run.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -84,12 +90,18 @@ class Receipts(NodeProtocol):
         self._unfinished.pop(step, None)
 
     def has_pending(self, last_id: int) -> bool:
-        """V8: until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt."""
+        """Returns whether a step with a receipt is unfinished that began no later than the request `last_id`.
+
+        Until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt (V8).
+        """
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """Returns False if the step gets no receipt, and was not sent. `send` forwards a step as it is.
-        A step has one already if its slot has moved away while it waited here."""
+        """Forwards a step with a receipt, and repeats it while its outcome is unknown. `send` forwards one try as it is.
+
+        Returns False, and sends nothing, if the step needs no receipt or can have none. A step has one already if its slot
+        has moved away while it waited here.
+        """
         # hot path
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
             return False
@@ -114,14 +126,18 @@ class Receipts(NodeProtocol):
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """If a step goes further for the sake of key events, that must not cost its clients an outcome (R13)."""
+        """Returns whether a step should get a receipt: it is a deciding or linearizable step, or its sink asks for one.
+
+        A step that goes to a more distant owner for the sake of key events gets one, too, so that the detour costs its client
+        no outcome (R13).
+        """
         # hot path
         if step.decides or level.linearizable or sink.wants_receipt():
             return True
         return bucket.has_events and self._passes_nearer_owner(bucket.slot_of(key))
 
     def _passes_nearer_owner(self, slot: int) -> bool:
-        """Returns whether this node is an owner, or would choose another one than the first if there were no events."""
+        """Returns whether forwarding to the slot's first owner is a detour: this node is an owner, or another owner is nearer."""
         topology = self._topology
         if self._peers.me in topology.serving[slot]:
             return True
@@ -129,14 +145,21 @@ class Receipts(NodeProtocol):
         return bool(topology.distances and owners) and topology.nearest[slot][0] != owners[0]
 
     def without_effect(self, step: StepWithReceipt) -> StepWithReceipt:
-        """Returns a try that runs nothing, and has the same receipt. An owner of 0.8.0 can only run the step itself (T6)."""
+        """Returns a copy of the step that has the same receipt but runs nothing, and so only asks for the outcome.
+
+        While the cluster has nodes of 0.8.0, which cannot do that, it returns the step itself (T6).
+        """
         return structs.replace(step, step=ABANDON) if self._topology.allows(Format.ABANDONED_WRITES) else step
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
+        """Gives the sink the records before and after an update. Those of a linearizable key go through `Shown`."""
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
 
     def _strict(self, level: Level, slot: int) -> Level | None:
-        """Returns the level without fallback nodes, at which a step is agreed or refused; None if it has no majority."""
+        """Returns the variant of `level` that uses no fallback nodes, so that a step is either agreed or refused.
+
+        Returns None if the level does not read and write a majority in one scope, or if it is sloppy and no majority is up.
+        """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         if min(replicas.needed(level.r), replicas.needed(level.w)) < replicas.needed(MAJORITY):
             return None
@@ -151,7 +174,10 @@ class Receipts(NodeProtocol):
 
 @dataclass(eq=False, slots=True)
 class _Forwarded(Sink):
-    """The sink of all tries of a step. B1: its connection holds later commands on its keys back meanwhile."""
+    """The sink of all tries of a forwarded step with a receipt.
+
+    The client's connection holds later commands on the step's keys back meanwhile (B1).
+    """
 
     _receipts: Receipts
     _step: StepWithReceipt
@@ -179,7 +205,11 @@ class _Forwarded(Sink):
             self._receipts.show(self._sink, index, *decode_records(receipt.reply))
 
     def failed(self, index: int, error: Failure) -> None:
-        """A step at a sloppy level has a second try, because its owner may just have been finding out that it is cut off."""
+        """Handles a failed try: repeats the step if its outcome is unknown, and otherwise passes the error on.
+
+        At a sloppy level, a step that finds no majority has a second try, because its owner may just have been finding out
+        that it is cut off. After that, it is sent without a receipt.
+        """
         if error.code == UnknownOutcome.code:
             self._step = structs.replace(self._step, is_repeated=True)
         has_waited = error.code in (QuorumNotReached.code, Busy.code) and self._without_majority and not self._repeats

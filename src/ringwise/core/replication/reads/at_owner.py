@@ -25,20 +25,23 @@ from ringwise.core.replication.reads.batch import ReadBatch
 from ringwise.core.sink import MEMBERS, NULL_SINK, OUTLINE, OWN_COPY, FanOut, Sink
 
 KNOWN_MS = 1_000.0  # for so long, the reads of such a key go from a node without a copy to an owner at once
-HEDGES = 2  # of `hedge_ms`: the owner may need one itself
+HEDGES = 2  # A query waits so many times `hedge_ms` for an owner, which may need one such wait itself.
 
 
 class Query(Step):
-    """The command of another node's client (server/execute/queries.py)."""
+    """A read command of another node's client, which this owner runs on its own copy (server/execute/queries.py)."""
 
     def begin(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        """The sink gets `replied`."""
+        """Reads the key at the given level and runs the command. The sink's `replied` gets the encoded reply."""
         raise NotImplementedError
 
 
 @dataclass(eq=False, slots=True)
 class OutlineQuery(Sink):
-    """At the owner. The forward receiver makes the outline."""
+    """The sink of a read that an owner runs for a node which needs only the outline of a large collection.
+
+    It passes the whole record on. The forward receiver makes the outline.
+    """
 
     _sink: Sink
 
@@ -57,7 +60,7 @@ class OutlineQuery(Sink):
 
 @dataclass(eq=False, slots=True)
 class _Asked(Sink):
-    """A query, and the sink of each owner's outcome. The first answer counts."""
+    """A query that this node has sent to one or more owners, and the sink of their outcomes. The first answer counts."""
 
     reads: ReadsAtOwner
     operation: ForwardedUpdate
@@ -88,7 +91,7 @@ class _Asked(Sink):
 
 
 class ReadsAtOwner(NodeProtocol):
-    """Sends the queries of this node."""
+    """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection is fetched."""
 
     def __init__(self, shared: SharedState, forwarding: Forwarding) -> None:
         super().__init__(shared)
@@ -98,7 +101,11 @@ class ReadsAtOwner(NodeProtocol):
         self._deadlines = self._timers.watch(self.open, HEDGES * self._config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, position: int) -> bool:
-        """Takes the readers that need not wait for the collection out of a batch. Returns whether none is left."""
+        """Removes from a read the readers that do not need the members of its large collection. Returns whether none is left.
+
+        A reader that needs only the outline gets it from an owner. The others fail with NotHere, and send their command to an
+        owner.
+        """
         level = batch.level
         bucket = batch.bucket
         row_key = batch.row_keys[position]
@@ -124,7 +131,10 @@ class ReadsAtOwner(NodeProtocol):
     def ask(
         self, key: bytes, command: Sequence[bytes | int], level: Level, sink: Sink, index: int, bucket: Bucket
     ) -> None:
-        """The sink gets `replied`, or without a command `found` with the outline."""
+        """Sends a read command to an owner of the key, and gives its reply to the sink's `replied`.
+
+        With an empty `command`, the sink's `found` gets the outline of the key.
+        """
         arguments = [int(level.repair), *command]  # the name of a level with numbers does not tell that
         operation = ForwardedUpdate(key, level.name.encode(), QUERY, arguments, bucket=bucket.number)
         asked = _Asked(self, operation, bucket.slot_of(key), sink, index, self._now.now_ms)
@@ -136,7 +146,10 @@ class ReadsAtOwner(NodeProtocol):
         self.ask_or_fail(asked, None)
 
     def ask_or_fail(self, asked: _Asked, error: Failure | None) -> None:
-        """No answer is awaited. `error`: that of the last owner."""
+        """Sends a query to the next owner, or fails it if no owner or no time is left.
+
+        Call it when no answer is outstanding. `error` is the failure of the last owner, or None for the first try.
+        """
         if error is None or error.code == UnknownOutcome.code or error.code in OWNER_TROUBLE:
             error = None
             has_time = True
@@ -147,6 +160,7 @@ class ReadsAtOwner(NodeProtocol):
             asked.sink.failed(asked.index, error or ReadNotAnswered(needed=1, acknowledged=0))
 
     def _ask_next(self, asked: _Asked) -> bool:
+        """Sends the query to the best owner that is up and has not had it. Returns False if there is none."""
         tried = asked.tried
         asked.asked_ms = self._now.now_ms
         if owners := self._forwarding.owners_up(asked.operation, asked.slot, tried):
@@ -156,7 +170,10 @@ class ReadsAtOwner(NodeProtocol):
         return bool(owners)
 
     def _check(self, asked: _Asked) -> float:
-        """Asks the next owner if the last one is silent. One that only has much to do is heard, or tells of its slot (B6)."""
+        """Asks the next owner if the last one has been silent for too long. Returns the time of the next check.
+
+        An owner that is only busy does not count as silent: it sends other frames, or announces a long step in the slot (B6).
+        """
         now_ms = self._now.now_ms
         patience_ms = HEDGES * self._hedge_ms(asked.tried)
         heard_ms = max(asked.asked_ms, self._peers.heard_ms.get(asked.tried[-1], 0.0))

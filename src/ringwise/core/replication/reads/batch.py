@@ -20,7 +20,7 @@ About: TypeAlias = Callable[[], Names]
 
 
 class AnswerCounter(Protocol):
-    """Gets the answers to a batch (quorum.py)."""
+    """Receives the owners' answers to a read batch. `ReadQuorum` in quorum.py implements it."""
 
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...
     def ask_more(self, batch: ReadBatch) -> None: ...
@@ -42,7 +42,10 @@ class ReadRequest(BatchRequest["ReadBatch"]):
 
 
 class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
-    """Reads of one turn with the same bucket and level. `records` are this node's own, b"" where it has none."""
+    """The reads of one turn with the same bucket and consistency level, which are sent and counted together.
+
+    A read is identified by its *position* in the lists. `records` are this node's own, and b"" where it has none.
+    """
 
     owned: bool  # whether this node is one of the serving owners, so that its own records count
     level: Level | None = None  # None: the read of a lost record (S4)
@@ -56,8 +59,8 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     is_fallback: bool = False  # this node takes the place of an owner (R2)
     # By position: the fallback nodes that have answered without a copy. They count only beside an owner (R2).
     without_copy: dict[int, list[NodeId]] | None = None
-    asked: list[tuple[NodeId, Sequence[int]]] = field(default_factory=list)  # each with its positions
-    hedges: int = 0
+    asked: list[tuple[NodeId, Sequence[int]]] = field(default_factory=list)  # the nodes asked so far, with positions
+    hedges: int = 0  # how often a further owner was asked because answers were slow
     # Positions whose readers take the record of a linearizable key as it is (V10).
     raw: set[int] = field(default_factory=set)
     differing: dict[int, list[bytes]] = field(default_factory=dict)  # records of others, by position
@@ -71,17 +74,21 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
 
     @property
     def repair(self) -> bool:
-        """Whether the answer waits until enough owners have the merged record (R3)."""
+        """Returns whether the level delays an answer until enough owners have stored the merged record (R3)."""
         return self.level is not None and self.level.repair
 
     def lacking_copy(self, position: int) -> Sequence[NodeId]:
-        """The fallback nodes that have answered this read without a copy."""
+        """Returns the fallback nodes that have answered the read at this position, and have no copy of its key."""
         return self.without_copy.get(position, ()) if self.without_copy else ()
 
     def join(
         self, row_key: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
     ) -> bool:
-        """Adds a reader to an earlier read of the same key (B5); False if there is none, or the record has changed since."""
+        """Adds a reader to this batch's earlier read of the same key, so that both share one read (B5).
+
+        Returns False if there is no such read, if this node's record has changed since, or if the readers need different
+        things.
+        """
         for position in range(self._indexed_rows, len(self.row_keys)):
             self._positions[self.row_keys[position]] = position
         self._indexed_rows = len(self.row_keys)
@@ -102,7 +109,7 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
         return True
 
     def names(self, position: int) -> Names:
-        """The members that all readers of a position ask about; None: all members."""
+        """Returns the members of a collection that the readers at this position ask about, or None if they need all members."""
         names: set[bytes] = set()
         for about in self.about.get(position, ()):
             some = about()

@@ -57,7 +57,10 @@ Done = Callable[[Explanation | Failure], None]
 
 
 class Explanations(NodeProtocol):
-    """Asks all owners of a key, on any node. Its jobs write nothing back, so they do not hold up quiescence (V8)."""
+    """Collects each node's copy of a key, for RW.EXPLAIN. It works on any node.
+
+    Its jobs write nothing back, so tombstone collection need not wait for them (V8).
+    """
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, fallbacks: Fallbacks) -> None:
         super().__init__(shared)
@@ -65,7 +68,10 @@ class Explanations(NodeProtocol):
         self._fallbacks = fallbacks
 
     def explain(self, key: bytes, done: Done, bucket: Bucket | None = None) -> None:
-        """Calls `done` once, with the copies or with the reason why there can be none."""
+        """Asks the owners and the possible fallback nodes for their copies of a key.
+
+        Calls `done` once, with the copies, or with a Failure if this node is in no cluster.
+        """
         if not self._topology.epoch:
             done(NotReady("this node is in no cluster yet"))
             return
@@ -86,7 +92,7 @@ class Explanations(NodeProtocol):
         return Explanation(key, slot, of_owners, fallbacks, without_copy)
 
     def _ask(self, job: Job, nodes: list[NodeId], slot: int, row_key: bytes) -> dict[NodeId, Question[ReadReply]]:
-        """Asks the nodes that are up for their copies."""
+        """Asks those of the nodes that are up for their copies of a key. Returns the pending question to each node."""
         message = Read(self._peers.next_id(), self._topology.epoch, False, [slot], [row_key], [b""])
         questions: dict[NodeId, Question[ReadReply]] = {}
         for node in filter(self._peers.is_up, nodes):
@@ -98,7 +104,7 @@ class Explanations(NodeProtocol):
         return questions
 
     def _read_own(self, slot: int, row_key: bytes, then: Callable[[ReadReply], None]) -> None:
-        """Calls `then` with the reply that this node would give to a peer."""
+        """Reads this node's own copy of a key, from disk if necessary, and calls `then` with the reply that a peer would get."""
         record = self._store.find(slot, row_key)
         if record is None:
             again = partial(self._read_own, slot, row_key, then)
@@ -107,7 +113,7 @@ class Explanations(NodeProtocol):
             then(ReadReply(0, [0], [(0, record)], [], [*self._hints.hints_of(row_key)]))
 
     def _collect(self, job: Job, questions: dict[NodeId, Question[ReadReply]]) -> dict[NodeId, Copy]:
-        """Returns the copy of each node that was asked, in their order. It waits for a request timeout at most."""
+        """Waits for the answers, for one request timeout at most, and returns each node's copy in the order of `questions`."""
         copies = {node: Copy(node, SILENT, b"") for node in questions}
         began_ms = self._now.now_ms
         while questions:
@@ -119,7 +125,7 @@ class Explanations(NodeProtocol):
 
 
 def _copy_in(question: Question[ReadReply]) -> Copy:
-    """Returns what a question that has ended tells of the copy of its node."""
+    """Returns the copy that a node has reported in its reply. If the question has ended without a reply, its state is DOWN."""
     if (reply := question.reply) is None:
         return Copy(question.peer, DOWN, b"")
     record = reply.differing[0][1] if reply.differing else b""

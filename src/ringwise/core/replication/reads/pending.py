@@ -28,10 +28,14 @@ PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 4, 0.25
 
 
 class _HasWaited(FanOut):
+    """Wraps the sink of a read that has waited for a transaction, and must not wait again."""
+
     __slots__ = ()
 
 
 class _TriesAgain(FanOut):
+    """Wraps the sink of a read whose wait for a transaction has failed, and which tries again until its deadline."""
+
     __slots__ = ("deadline_ms",)
 
     def __init__(self, sink: Sink, index: int, deadline_ms: float) -> None:
@@ -45,20 +49,25 @@ def waits_for_transactions(level: Level, replicas: Replicas) -> bool:
 
 
 class PendingReads:
-    """`get` is that of the read coordinator."""
+    """Makes a majority read wait for a transaction that has pending changes on its key, and then begins the read again.
+
+    The argument `get` is `ReadCoordinator.get`.
+    """
 
     def __init__(self, shared: SharedState, steps: ByConsensus, get: Callable[..., None]) -> None:
         self._shared = shared
         self._steps = steps
         self._get = get
         self.passed = 0  # So many reads have gone on without the outcome of a transaction.
-        self._cut_off: tuple[object, bool] = (
-            None,
-            False,
-        )  # The waits of many reads fail together, and share this answer.
+        # The last case and result of `_is_cut_off`. The waits of many reads fail together, and share it.
+        self._cut_off: tuple[object, bool] = (None, False)
 
     def delays(self, batch: ReadBatch, key: bytes, sink: Sink, index: int, about: About | None) -> bool:
-        """Returns whether it has taken the reader over. In a grouped bucket, the reads of clients are steps anyway."""
+        """Makes a reader wait for the transaction on its key, and then read again. Returns False if the reader need not wait.
+
+        A read does not wait if it asks no majority, or has waited before. Nor does it in a grouped bucket, where the reads of
+        clients are steps anyway.
+        """
         level = batch.level
         bucket = batch.bucket
         replicas = batch.replicas
@@ -92,7 +101,10 @@ class PendingReads:
         return True
 
     def take_over(self, batch: ReadBatch, position: int) -> None:
-        """An owner has told that the key is pending."""
+        """Removes the readers that have to wait from a read, after an owner has reported pending changes on its key.
+
+        They read again when the transaction has ended.
+        """
         if position in batch.raw or not batch.tally.is_open(position):
             return
         first = batch.sinks[position]
@@ -108,7 +120,10 @@ class PendingReads:
         return replicas.is_majority({*filter(self._shared.peers.is_up, replicas.writers)})
 
     def _is_cut_off(self, bucket: Bucket) -> bool:
-        """Returns whether some slot of the bucket lacks a majority. A reader is not told which slot has the decision."""
+        """Returns whether any slot of the bucket has no majority of its owners up.
+
+        All slots count, because a reader is not told which slot has the transaction's decision.
+        """
         topology = self._shared.topology
         slots = bucket.slots
         down = {member for member in topology.members if not self._shared.peers.is_up(member)}

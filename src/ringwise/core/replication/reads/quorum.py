@@ -45,13 +45,13 @@ from ringwise.core.sink import MEMBERS
 from ringwise.core.transfer.catch_up import CatchUp
 
 FETCHES_MAX = 3  # of a large collection from one owner for one read
-_PARTS = bytes([STUB]), bytes([EXCERPT]), bytes([PATCH])  # forms of records
+_PARTS = bytes([STUB]), bytes([EXCERPT]), bytes([PATCH])  # the forms of records that have only a part of a value
 _ONLY_BYTES = frozenset([bytes])
 _checksum_of = itemgetter(slice(8))
 
 
 class ReadQuorum(NodeProtocol):
-    """The read batches of a node that wait for answers."""
+    """Sends read batches to owners, counts their answers, and answers each read when R copies are known."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class ReadQuorum(NodeProtocol):
     # -- asking
 
     def send(self, batch: ReadBatch) -> None:
-        """Counts this node's own records, and asks other owners."""
+        """Begins a read batch: counts this node's own records, and sends their digests to as many other owners as it needs."""
         # hot path
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
@@ -108,7 +108,7 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _ask_fewest(self, batch: ReadBatch) -> bool:
-        """Asks just the owners that a healthy batch needs. False if a request could not be sent."""
+        """Asks only as many owners as the reads need, for a batch whose owners are all up. Returns False if a send fails."""
         # hot path
         self._rotation += 1
         if batch.is_mixed:
@@ -120,7 +120,7 @@ class ReadQuorum(NodeProtocol):
         return True
 
     def _other_owners(self, batch: ReadBatch, position: int) -> list[NodeId]:
-        """In the order in which they are asked."""
+        """Returns the owners of the read at this position, without this node, in the order in which they are to be asked."""
         # hot path
         others = [*batch.sets[position].serving]
         if batch.owned:
@@ -138,7 +138,10 @@ class ReadQuorum(NodeProtocol):
         return others
 
     def _by_distance(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """Returns the positions for each owner. Reads go to the nearest owners, and among these join other requests."""
+        """Chooses the nearest owners for each read, and returns the positions to ask each owner for.
+
+        Among equally near owners, it prefers those that get a request anyway.
+        """
         # hot path
         distances = self._topology.distances
         missing = batch.need - batch.owned
@@ -155,7 +158,11 @@ class ReadQuorum(NodeProtocol):
         return chosen
 
     def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """The positions for each owner. Any owner will do, so each read joins the requests that there are already."""
+        """Chooses owners for each read, and returns the positions to ask each owner for.
+
+        Any owner will do, so it prefers those that get a request anyway. The reads in `batch.raw` keep their fixed order of
+        owners.
+        """
         # hot path
         me = self._peers.me
         missing = batch.need - batch.owned
@@ -181,7 +188,11 @@ class ReadQuorum(NodeProtocol):
         return chosen
 
     def _digest(self, batch: ReadBatch, position: int) -> bytes:
-        """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
+        """Returns the digest of this node's record that is sent with a read. An owner replies with data only if it differs.
+
+        The digest is mostly the checksum. For a large value it says what this node has, so that the owner sends only the
+        rest. Reads that repair a whole collection compare checksums, so that the copies agree as a whole (R3).
+        """
         record = batch.records[position]
         names = batch.names(position)
         is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
@@ -224,7 +235,9 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _candidates(self, batch: ReadBatch, replicas: Replicas, asked: Sequence[NodeId]) -> list[NodeId]:
-        """The nodes that may still be asked, the best first."""
+        """Returns the nodes that may still be asked, the best first: owners that are up, and fallback nodes if these are too
+        few.
+        """
         up = self._peers.up(replicas.serving)
         candidates = [owner for owner in up if owner not in asked]
         shift = self._rotation % len(candidates) if candidates else 0
@@ -243,6 +256,7 @@ class ReadQuorum(NodeProtocol):
     def _ask(
         self, batch: ReadBatch, node: NodeId, positions: Sequence[int], request_id: int, is_fallback: bool = False
     ) -> bool:
+        """Sends the reads at these positions to one node. Returns False if the request cannot be sent."""
         # hot path
         request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
         batch.asked.append((node, positions))
@@ -270,19 +284,22 @@ class ReadQuorum(NodeProtocol):
     # -- answers
 
     def count_synced(self, batches: list[ReadBatch]) -> None:
-        """The log is synced, so this node's own records count."""
+        """Counts this node's own records for these batches, now that the commit log is synced."""
         for batch in batches:
             batch.end_log_wait()
             self._count(batch, batch.tally.positions)
 
     def give_up_sync(self, batches: list[ReadBatch]) -> None:
-        """The log has failed (S3), so other owners are asked in the place of this node."""
+        """Asks other owners in the place of this node, whose commit log has failed and will not be synced (S3)."""
         for batch in batches:
             batch.end_log_wait()
             self.ask_more(batch)
 
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
-        """A node has answered, for all reads of a request or for some."""
+        """Handles a node's reply to some or all reads of a request.
+
+        Whole records count at once. A stub or an excerpt of a large value may count only after the rest was fetched (V4).
+        """
         # hot path
         batch = request.batch
         asked = request.positions
@@ -311,7 +328,11 @@ class ReadQuorum(NodeProtocol):
         self._receive_records(request, link, message)
 
     def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
-        """An answer without records that stand for more."""
+        """Counts a reply whose records need no fetch, and keeps those that differ for the merge.
+
+        For refused reads it asks other nodes, or waits for the peer's newer topology. The positions in `message` are those of
+        the batch.
+        """
         # hot path
         batch = request.batch
         peer = link.peer
@@ -337,30 +358,32 @@ class ReadQuorum(NodeProtocol):
         if message.refused:
             self._peers.answered(peer, request.id)
             stale = {i for i, reason in message.refused if reason == messages.STALE}
-            request.missing = stale.intersection(
-                request.unanswered
-            )  # these begin again when its newer topology is here
+            # These reads begin again when the peer's newer topology is here.
+            request.missing = stale.intersection(request.unanswered)
             if not request.missing:
                 batch.pending.pop(request, None)
         if message.refused or request.is_fallback:
             self.ask_more(batch)
 
     def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
-        """R2: the positions for which a fallback node has a copy."""
+        """Returns those of the positions for which a fallback node has a copy, and adds them to `batch.by_fallback` (R2).
+
+        `differing` has the node's records that differ from this node's, by position.
+        """
         records = batch.records
         copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
         batch.by_fallback = batch.by_fallback.union(copies)
         return copies
 
     def _note_no_copy(self, batch: ReadBatch, node: NodeId, positions: Sequence[int]) -> None:
-        """A fallback node has answered these reads without a copy."""
+        """Notes that a fallback node has no copy for these reads. Its answer counts once an owner has answered, too (R2)."""
         batch.without_copy = batch.without_copy or {}
         for position in positions:
             batch.without_copy.setdefault(position, []).append(node)
         self._count_beside_owner(batch, positions)
 
     def _count_beside_owner(self, batch: ReadBatch, positions: Sequence[int]) -> None:
-        """R2: counts the fallback nodes without a copy, for those of these reads that an owner has answered."""
+        """Counts the answers of fallback nodes without a copy, for those of these reads that an owner has answered (R2)."""
         tally = batch.tally
         by_node: dict[NodeId, list[int]] = {}
         for position in filter(tally.is_open, positions):
@@ -372,7 +395,7 @@ class ReadQuorum(NodeProtocol):
             self._count(batch, some, node)
 
     def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
-        """V4: this node first fetches what it lacks of these collections; all other records count now."""
+        """Begins to fetch the large values at `positions` from the peer, and counts the rest of its reply now (V4)."""
         request.to_fetch |= positions
         answered = message.positions or (() if message.refused else request.positions)
         others = [position for position in answered if position not in positions]
@@ -389,8 +412,11 @@ class ReadQuorum(NodeProtocol):
                 self._fetch(request, link, position, reply, batch.records[position])
 
     def _waits_for(self, batch: ReadBatch, position: int, reply: bytes) -> bool:
-        """Whether a reader is left after those that can do so have gone to an owner with the collection. The owner with the
-        most changes sends none away, so two that copy from each other do not both refuse."""
+        """Returns whether any reader at this position still waits for a large collection to be fetched.
+
+        If this node is no owner, or is still copying the collection, it first sends the readers that can do without it to an
+        owner. The owner with the most changes sends none away, so two that copy from each other do not both refuse.
+        """
         if not batch.tally.is_open(position):
             return False
         goes_away = not batch.owned or (
@@ -404,7 +430,10 @@ class ReadQuorum(NodeProtocol):
         return False
 
     def _long_fetches(self, batch: ReadBatch) -> set[int]:
-        """The positions whose readers need all of a collection that is on its way. They have no deadline."""
+        """Returns the positions whose readers need all of a collection that is being fetched. These reads have no deadline.
+
+        It also tells their sinks that the read takes long.
+        """
         positions = set()
         for (position, _), reply in list((batch.fetching or {}).items()):
             if self._waits_for(batch, position, reply) and batch.level and batch.sinks[position].need() == MEMBERS:
@@ -415,7 +444,10 @@ class ReadQuorum(NodeProtocol):
     def _fetch(
         self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
     ) -> None:
-        """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
+        """Fetches from the peer what this node lacks of a large value, and then calls `_fetched`.
+
+        `reply` is the stub or excerpt that the peer has answered with, and `known` is the state that this node has.
+        """
         then = partial(self._fetched, request, link, position, reply, tries - 1)
         batch = request.batch
         slot = batch.slots[position]
@@ -431,8 +463,11 @@ class ReadQuorum(NodeProtocol):
     def _fetched(
         self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
     ) -> None:
-        """The fetch may have been under way for another read, or the pages were made for one. Then it lacks changes that the peer
-        had when it answered."""
+        """Counts a fetched large value as the peer's answer. `record` is None if the fetch has failed.
+
+        The record may lack changes that the peer had when it answered, if the fetch or its pages were begun for another read.
+        Then it is fetched again, up to `tries` times.
+        """
         if request not in request.batch.pending or request.batch.id not in self.sent:
             return
         if is_excerpt(reply):
@@ -450,7 +485,7 @@ class ReadQuorum(NodeProtocol):
             self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
 
     def _on_new_machine(self, batch: ReadBatch, positions: Sequence[int], node: NodeId) -> list[int]:
-        """Returns the positions for which the machine of this node has not counted yet (R2)."""
+        """Returns those of the positions for which no node on the machine of `node` has been counted yet (R2)."""
         new: list[int] = []
         for replicas, some in batch.by_set(positions):
             domain = self._fallbacks.failure_domain(replicas)
@@ -458,7 +493,10 @@ class ReadQuorum(NodeProtocol):
         return sorted(new)
 
     def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
-        """Counts the copy of a peer, or else of this node, and answers the reads that have enough."""
+        """Counts the answer of `peer`, by default this node, and answers the reads that now have enough answers.
+
+        Reads whose copies differ go to read repair.
+        """
         # hot path
         if batch.by_fallback:
             positions = self._on_new_machine(batch, positions, peer or self._peers.me)
@@ -485,14 +523,16 @@ class ReadQuorum(NodeProtocol):
                 sinks[i].found(indexes[i], records[i])
 
     def fail(self, batch: ReadBatch, position: int) -> None:
-        """Ends a read that cannot reach its level, unless it has ended already."""
+        """Fails the read at this position with ReadNotAnswered, unless it has ended already."""
         tally = batch.tally
         if tally.close(position):
             error = ReadNotAnswered(needed=tally.need, acknowledged=tally.acknowledged(position))
             batch.sinks[position].failed(batch.indexes[position], error)
 
     def _check(self, batch: ReadBatch) -> float:
-        """Asks one more owner if answers are slow, and fails the reads that are past their deadline."""
+        """Asks one more owner if answers are slow, and fails the reads past their deadline. Returns the time of the next
+        check.
+        """
         age_ms = self._now.now_ms - batch.started_ms
         hedge_ms = self._config.hedge_ms
         if age_ms < hedge_ms:
@@ -515,9 +555,10 @@ class ReadQuorum(NodeProtocol):
         return self._now.now_ms + hedge_ms
 
     def _least_delay_ms(self, batch: ReadBatch) -> float:
-        """Returns for how long even the quickest of the other owners has owed a read, up to half of the timeout.
+        """Returns the shortest time for which any other owner has left a read unanswered, but at most half of the timeout.
 
-        If all of them are behind, a further request is no quicker, and adds to their load (B3).
+        A further owner is asked so much later: if all owners are behind, a further request is no quicker, and adds to their
+        load (B3).
         """
         now_ms = self._now.now_ms
         delays_ms = []
@@ -528,8 +569,10 @@ class ReadQuorum(NodeProtocol):
 
 
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
-    """The unfinished reads in groups: their replicas, the nodes that were asked, the answers that they have or await, and their
-    positions."""
+    """Groups the unfinished reads of a batch, so that the reads of a group need the same further requests.
+
+    Each group has its replicas, the nodes that were asked, the number of answers that it has or awaits, and its positions.
+    """
     tally = batch.tally
     own = batch.state is AWAITS_LOG
     if not tally.open:
@@ -553,8 +596,11 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
 
 
 def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
-    """Whether a reply is no answer yet. A stub stands for a large collection. An excerpt is too little for an owner that is about
-    to change its members: it also has to know what these have replaced, or a removed member could come back (V3)."""
+    """Returns whether an owner's record counts as an answer only after this node has fetched the rest of the large value.
+
+    That always holds for a stub. An excerpt is too little only for an owner that is about to change its members: it also has
+    to know what these have replaced, or a removed member could come back (V3).
+    """
     if is_excerpt(record):
         try:
             return batch.owned and position in batch.raw and not lacks_only_sums(batch.records[position], record)
@@ -564,13 +610,16 @@ def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
 
 
 def _changes_in(record: bytes) -> int:
-    """How many writes a record, or the state of a stub, has seen without a gap."""
+    """Returns how many writes a record has seen without a gap. For a stub, it counts those of the collection behind it."""
     seen = collection_sync.progress_of(record) if is_stub(record) else versions.seen_dots(record)
     return sum(seen.vector.values())
 
 
 def _is_copy(reply: bytes, local_record: bytes = b"") -> bool:
-    """Whether a fallback node has a copy. It has none if it has nothing, or only the changes of the time since it took the
-    owner's place (V3). A reply with a delta says that it has `local_record`, and more."""
+    """Returns whether a fallback node's reply shows that it has a copy of the key.
+
+    It has none if it has nothing, or only the changes since it took the owner's place (V3). A reply with a delta says that it
+    has `local_record`, and more.
+    """
     record = local_record if deltas.is_delta(reply) else reply
     return bool(record) and not versions.is_partial(record)

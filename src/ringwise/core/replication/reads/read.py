@@ -38,7 +38,7 @@ from ringwise.core.transfer.catch_up import CatchUp
 
 
 class Get(Protocol):
-    """A client's read of one bucket (`ReadCoordinator.get`)."""
+    """The signature of `ReadCoordinator.get` with the bucket already bound."""
 
     def __call__(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None: ...
 
@@ -85,11 +85,11 @@ class ReadCoordinator(NodeProtocol):
         ordered: bool = True,
         raw: bool = False,
     ) -> None:
-        """Reads one key, of the default bucket if none is given. The sink gets the merged record of R owners.
+        """Begins a read of one key, in the default bucket if none is given. The sink gets the merged record of R owners.
 
-        `about`: if the collection is large, the record is only complete for these members.
-        `ordered`: it waits for the earlier writes of the key that this node has forwarded (B1).
-        `raw`: the sink takes the record of a linearizable key as one owner has it (V10).
+        `about` returns the members that the reader needs; the record of a large collection is then complete only for these.
+        If `ordered`, the read waits for the earlier writes of the key that this node has forwarded (B1). If `raw`, the sink
+        gets the record of a linearizable key as the owners have it, without consensus (V10).
         """
         # hot path
         bucket = bucket or self._home
@@ -167,7 +167,10 @@ class ReadCoordinator(NodeProtocol):
         batch.indexes.append(index)
 
     def _open_batch(self, owner_set: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """Raises the reason why this node cannot coordinate such reads now."""
+        """Opens and returns the batch for reads from a set of owners at this level.
+
+        Raises a Failure if too few nodes are up, or if this node cannot coordinate such reads now.
+        """
         topology = self._topology
         me = self._peers.me
         topology.check_member(me)
@@ -194,7 +197,10 @@ class ReadCoordinator(NodeProtocol):
         return self.open.setdefault(code, batch)
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """A read has to ask a certain owner if the others may still lack a write of this node's clients."""
+        """Returns a batch that asks the owner which has just coordinated a write of this node's clients in the slot.
+
+        The other owners may still lack that write (R13). Returns `batch` itself if there is no such owner.
+        """
         owner_set = self._owner_set[slot]
         owner = self._forwarding.recent_coordinator(slot, batch.need)
         replicas = self._topology.in_scope(owner_set, level.read_scope)
@@ -210,7 +216,7 @@ class ReadCoordinator(NodeProtocol):
         return self.open.setdefault((bucket.code | level.code, owner_set, owner), new)
 
     def seal(self) -> None:
-        """Closes the open batches, and asks other owners."""
+        """Closes the open read batches, and sends them to the owners."""
         if not self.open:
             return
         batches = self.open
@@ -221,7 +227,10 @@ class ReadCoordinator(NodeProtocol):
                 self.quorum.send(batch)
 
     def fetch_lost(self) -> None:
-        """Reads the records that this node has lost, from so many others that they have all acknowledged writes (S4)."""
+        """Begins to read the records that are damaged on this node's disk from the other owners (S4).
+
+        It asks so many owners that at least one of them has each acknowledged write.
+        """
         lost = self._loader.to_fetch
         self._loader.to_fetch = []
         for record in lost:
@@ -245,7 +254,11 @@ class ReadCoordinator(NodeProtocol):
             self.quorum.send(batch)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """T5: reads of flushed buckets begin again, and others if slots have other owners. A read has no effect, so it may."""
+        """Begins the unfinished reads again that a new topology concerns (T5). That is safe, because a read has no effect.
+
+        These are the reads of flushed buckets, or all reads if slots have changed owners. The read of a lost record fails
+        instead.
+        """
         sent = self.quorum.sent
         opened = self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]
@@ -272,4 +285,5 @@ class ReadCoordinator(NodeProtocol):
 
 
 def _meet_each_majority(nodes: PreferenceList, replicas: Replicas) -> bool:
+    """Returns whether every majority of the owners includes at least one of `nodes`."""
     return sum(owner not in nodes for owner in replicas.owners) < replicas.needed(MAJORITY)

@@ -39,9 +39,8 @@ from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import NULL_SINK, NullSink, Sink, Then
 from ringwise.core.transfer.catch_up import CatchUp
 
-REPAIR_MS = (
-    1_000.0  # between two repairs of a large collection, because most of its differences are writes on their way
-)
+# The pause between two repairs of a large collection. Most of its differences are only writes on their way.
+REPAIR_MS = 1_000.0
 REPAIRED_MAX = 10_000
 REMOTE_COLLECTIONS_MAX = 16
 REMOTE_BYTES_MAX = 64 * 1024 * 1024  # memory for all remote collections but the last
@@ -65,7 +64,7 @@ class MergedRecord(NamedTuple):
 
 
 class ReadRepair(NodeProtocol):
-    """Answers reads for which the owners have different records."""
+    """Merges the records of a read whose owners differ, answers the reader, and has the merged record sent to the owners."""
 
     def __init__(
         self, shared: SharedState, linearizable: ByConsensus, catch_up: CatchUp, read_again: ReadAgain
@@ -78,15 +77,15 @@ class ReadRepair(NodeProtocol):
         # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
         self.remote_collections: dict[bytes, Indexed] = {}
         self._next_repair_ms: dict[bytes, float] = {}  # by row key, for large collections
-        self._merging = 0  # reads, in a worker
+        self._merging = 0  # the number of reads whose merge is under way
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: it has no record that it has still to send to the owners."""
+        """Returns whether no merge is under way whose result may still go to the owners. Tombstone collection needs that (V8)."""
         return not self._merging
 
     def answer(self, batch: ReadBatch, position: int) -> None:
-        """Merges the records, answers the reader, and prepares the repair."""
+        """Merges the records that a read has collected, answers its reader, and queues the repair of the owners."""
         others = batch.differing.get(position, [])
         agree = not batch.owned and len(others) == batch.need == others.count(others[0])
         is_synced = batch.level is not None and batch.level.synced
@@ -118,7 +117,10 @@ class ReadRepair(NodeProtocol):
             self._answer_with(batch, position, record, others, agree)
 
     def _answer_unconverted(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
-        """V10: only a step may convert it, so nothing is repaired."""
+        """Answers a linearizable read of a key that still has records of release 0.4.0 with their merge (V10).
+
+        Nothing is repaired, because only a step may convert such a record.
+        """
         sink = batch.sinks[position]
         index = batch.indexes[position]
         answers = [*others, *[batch.records[position]] * (batch.tally.acknowledged(position) - len(others))]
@@ -132,7 +134,10 @@ class ReadRepair(NodeProtocol):
     def _merge_later(
         self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
     ) -> None:
-        """V4: an owner first joins into its own record those answers whose join may be long."""
+        """Merges records that need pages from the disk, off the event loop, and then answers the read.
+
+        An owner first joins into its own record, one by one, those answers whose join may take long (V4).
+        """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
         long = [each for each in others if batch.owned and self._catch_up.is_long_join(row_key, own, each)]
@@ -153,7 +158,10 @@ class ReadRepair(NodeProtocol):
     def _merge_in_worker(
         self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
     ) -> None:
-        """B4: each change that this node has missed may need pages from the disk."""
+        """Runs `merge` in a worker thread, and answers the read with its result.
+
+        Each change that this node has missed may need pages from the disk (B4).
+        """
         results: list[bytes] = []
 
         def merged(fault: PageUnreadable | None) -> None:
@@ -167,7 +175,11 @@ class ReadRepair(NodeProtocol):
         self._loader.read_pages(lambda: results.append(merge()), merged)
 
     def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
-        """`record`: the merged one. `agree`: this node has no copy, and the owners have sent equal ones."""
+        """Answers a read with its merged `record`, and queues a repair if the owners need one (R3).
+
+        At `strong` and `all`, the answer waits for the repair. A key that turns out to be linearizable is read again by
+        consensus. `agree` says that this node has no copy, and that the owners have sent equal records.
+        """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
         sink = batch.sinks[position]
@@ -214,6 +226,11 @@ class ReadRepair(NodeProtocol):
                 self.merged.append(MergedRecord(slot, row_key, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
+        """Answers a read whose merged record enough owners have now stored.
+
+        If an owner has lacked an old value, an update that is under way may hide that value. Then the reader gets the result
+        of a step, which waits for such updates (R11).
+        """
         level = batch.level
         bucket = batch.bucket
         sink = batch.sinks[position]
@@ -237,14 +254,18 @@ class ReadRepair(NodeProtocol):
         self._linearizable.run(key_of(batch.row_keys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
 
     def _has_old_news(self, record: bytes, copies: list[bytes]) -> bool:
-        """Whether it has an old value that one of the copies has not seen."""
+        """Returns whether the newest value of `record` is older than half of `update_lag_ms`, and one of the copies lacks it."""
         value = versions.newest(head_of(record)) if is_state(record) else None
         if value is None or value.tombstone or wall_of(self._clock.last - value.stamp) < self._config.update_lag_ms / 2:
             return False
         return any(not each or (is_state(each) and not versions.seen_dots(each).has(*value.dot)) for each in copies)
 
     def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
-        """An update has its own protection from a pause (R11), and a large collection is no SET."""
+        """Gives the record to the reader, or reads again if this process was paused during the read.
+
+        Two kinds of reads never begin again: that of an update, which has its own protection from a pause (R11), and that of
+        a large collection, which no SET has written.
+        """
         was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
         if was_paused and batch.level and position not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
             self._read_again(batch, position)
@@ -252,6 +273,10 @@ class ReadRepair(NodeProtocol):
             batch.sinks[position].found(batch.indexes[position], record)
 
     def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
+        """Returns whether a read at `one` or `quorum` should send its merged record to the owners now.
+
+        A large value is repaired at most once in REPAIR_MS, so True also starts that pause.
+        """
         if (
             batch.owned
             and batch.records[position]
@@ -272,6 +297,7 @@ class ReadRepair(NodeProtocol):
         return True
 
     def _keep(self, row_key: bytes, record: bytes) -> None:
+        """Caches a large value of which this node is no owner, so that the next read asks only for its changes."""
         collection = as_indexed(record) or as_large(record)
         if collection is None or collection.encoded_size > REMOTE_BYTES_MAX:  # it would keep pages on the disk
             return
@@ -285,7 +311,7 @@ class ReadRepair(NodeProtocol):
 
 
 def _copies_read(batch: ReadBatch, position: int) -> int:
-    """The answers that have counted, without those of fallback nodes that have no copy (R2)."""
+    """Returns how many answers have counted for a read, apart from those of fallback nodes that have no copy (R2)."""
     count = batch.tally.acknowledged(position)
     if batch.without_copy:
         count -= len(batch.tally.answered(position).intersection(batch.lacking_copy(position)))
@@ -293,7 +319,10 @@ def _copies_read(batch: ReadBatch, position: int) -> int:
 
 
 def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:
-    """Whether an owner has the remote collection that this node keeps, or has sent its changes. Else it is out of date."""
+    """Returns whether the answers show that this node's cached copy of a remote collection can go into the merge.
+
+    They do if an owner has an equal copy, or has sent only the changes since. Otherwise the cached copy is out of date.
+    """
     return _copies_read(batch, position) > len(others) or any(map(deltas.is_delta, others))
 
 

@@ -36,7 +36,10 @@ COPY_BYTES_MAX = 64 * 1024  # so they take 16 MiB at most
 
 @dataclass(eq=False, slots=True)
 class _Copy:
-    """What a node that is no owner has read. It is made when the read begins, so that a write meanwhile can discard it."""
+    """The cached result of a read, on a node that forwards the key's writes.
+
+    It is made when the read begins, so that a write meanwhile can discard it.
+    """
 
     level: Level
     epoch: int  # a flush or a move ends it
@@ -49,7 +52,7 @@ class _Copy:
 
 
 class RecentReads:
-    """The reads of one bucket in the last moments."""
+    """Caches the reads of one bucket for `cache_ms`, so that a hot key is read without asking the other owners."""
 
     def __init__(
         self, reads: ReadCoordinator, store: Store, topology: Topology, me: NodeId, now: TurnClock, bucket: Bucket
@@ -65,7 +68,10 @@ class RecentReads:
         self._copies: OrderedDict[bytes, _Copy] = OrderedDict()
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, about: About | None = None) -> None:
-        """As `ReadCoordinator.get`."""
+        """Answers a read from the cache if it can. Otherwise it reads through `ReadCoordinator.get`, and notes the result.
+
+        The levels `strong`, `all` and `linearizable` bypass the cache.
+        """
         bucket = self._bucket
         if level.repair or level.linearizable:
             self._reads.get(key, level, sink, index, bucket, about)
@@ -88,11 +94,11 @@ class RecentReads:
         self._reads.get(key, level, sink, index, bucket, about)
 
     def forget(self, key: bytes) -> None:
-        """A client of this node writes the key. Later reads wait for that write (B1)."""
+        """Drops the cached copy of a key that a client of this node is writing. Later reads wait for that write (B1)."""
         self._copies.pop(key, None)
 
     def _copy(self, key: bytes, level: Level) -> _Copy:
-        """The copy that holds now, or a new one without a record."""
+        """Returns the valid cache entry of the key, or else a new entry without a record. It may evict the oldest entry."""
         copy = self._copies.pop(key, None)
         epoch = self._topology.epoch
         now_ms = self._now.now_ms
@@ -104,7 +110,10 @@ class RecentReads:
         return copy
 
     def _note(self, key: bytes, began_ms: float, record: bytes) -> None:
-        """Enough owners had this record when the read began."""
+        """Notes that this node may answer reads of the key alone until `cache_ms` after `began_ms`.
+
+        It does so only if its own record equals `record`, which a quorum read has found, and is not linearizable.
+        """
         local_record = self._record(key)
         if (
             local_record is None
@@ -118,7 +127,7 @@ class RecentReads:
             self._agreed.popitem(last=False)
 
     def _record(self, key: bytes) -> bytes | None:
-        """That of this node; None if it is not in memory, or its clients' writes go to another node."""
+        """Returns this node's record of the key, or None if it is not in memory or this node forwards the key's writes."""
         slot = self._bucket.slot_of(key)
         return self._store.find(slot, self._bucket.row_key(key)) if self._writes_here(slot) else None
 
@@ -128,7 +137,7 @@ class RecentReads:
 
 @dataclass(eq=False, slots=True)
 class _Noted(Sink):
-    """Notes what a read has found."""
+    """A sink that passes the outcome of a read on, and also reports the record to the cache."""
 
     _sink: Sink
     _note: Callable[[bytes], None] | None

@@ -40,16 +40,16 @@ _NO_CODE = -(2**63)
 
 
 class IssuedWrite(NamedTuple):
-    """A write as its coordinator made it."""
+    """A write as its coordinator made it, which is kept in case it has to be written again above a greater stamp (V5)."""
 
     record: bytes
-    blind: bool  # a plain SET: it replaces all that its coordinator had
-    is_abandoned: Callable[[], bool] = lambda: False  # This asks its sink (R22).
-    has_ended_locally: bool = False  # with a majority of its own data centre alone
+    blind: bool  # It is a plain SET, which replaces all versions that its coordinator had.
+    is_abandoned: Callable[[], bool] = lambda: False  # tells whether its client may have given up (R22)
+    has_ended_locally: bool = False  # It was answered after a majority of its own data centre alone.
 
 
 class AnswerCounter(Protocol):
-    """Gets the answers to a batch (quorum.py)."""
+    """Receives the owners' answers to a write batch. `WriteQuorum` in quorum.py implements it."""
 
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
     def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None: ...
@@ -57,13 +57,14 @@ class AnswerCounter(Protocol):
 
 
 class WriteRequest(BatchRequest["WriteBatch"]):
-    """The writes of a batch for one owner."""
+    """The writes of a batch that were sent to one node: an owner, or a fallback node in the place of an owner."""
 
-    stands_for: NodeId = b""  # that owner, if the peer is a fallback node
+    stands_for: NodeId = b""  # the owner whose place the peer takes, if the peer is a fallback node
     is_far_behind: bool = False  # the peer needs pages to catch up with a large collection
 
     @property
     def owner(self) -> NodeId:
+        """Returns the owner for which the answer counts: the peer itself, or the owner whose place the peer takes."""
         return self.stands_for or self.peer
 
     def answer(self, link: Link, message: Answer) -> None:
@@ -80,29 +81,34 @@ class WriteRequest(BatchRequest["WriteBatch"]):
 
 
 class WriteBatch(QuorumBatch[WriteRequest]):
-    """Writes of one turn with the same bucket and level."""
+    """The writes of one turn with the same bucket and consistency level, which are logged, sent and counted together.
+
+    A write is identified by its *position*, which is its index in `rows`.
+    """
 
     blind: bool  # plain SETs, which are written again if an owner knows a greater stamp (V5)
     sloppy: bool = False
     local: bool = True  # whether this node stores the records, as an owner or as a fallback node
     is_repair: bool = False  # records that were read, and no new writes
     in_pages: bool = False  # large records, of which each owner fetches what it lacks
-    has_collections: bool = False  # or large strings, of which only the changes are logged and sent (V3)
+    has_collections: bool = False  # has large collections or strings, of which only changes are logged and sent (V3)
     is_synced: bool = False  # an owner counts when it has the writes on its disk (R7)
     is_again: bool = False  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(default_factory=list)  # the columns are made of them when the batch is closed
-    sent: tuple[Sequence[bytes], Sequence[bytes]] = LATER  # two more: bases and records as in a chunk
-    # Each entry has a set, a fallback node that was asked for it, and the owner whose place that node takes.
+    sent: tuple[Sequence[bytes], Sequence[bytes]] = LATER  # the columns of bases and records, as they are sent
+    # Each entry has a set of owners, a fallback node that was asked for it, and the owner whose place that node takes.
     fallbacks: tuple[tuple[Replicas, NodeId, NodeId], ...] = ()
-    joined: frozenset[int] = frozenset()  # rows that stay in the frame of the one before (R12)
+    joined: frozenset[int] = frozenset()  # positions that must travel in one frame with the position before (R12)
     stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
-    are_others_spare: bool = False  # the syncs of that owner and of this node are enough, and no others count (R7)
+    are_others_spare: bool = False  # the syncs of `stored_at` and of this node are enough, and no others count (R7)
     apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
-    sent_again: frozenset[int] = frozenset()  # positions that later batches have (T4)
-    greater_stamps: dict[int, int] = field(default_factory=dict)  # that owners know, by position (V5)
-    # Those of these SETs that an update may have found: the position, and whether a majority may have had that stamp first.
+    sent_again: frozenset[int] = frozenset()  # positions that were copied into batches for new owners (T4)
+    greater_stamps: dict[int, int] = field(
+        default_factory=dict
+    )  # by position: a stamp at an owner that hides the SET (V5)
+    # The hidden SETs that an update may have read: the position, and whether a majority may have had the greater stamp first.
     contested: tuple[tuple[int, bool], ...] = ()
-    # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
+    # An *objection* is an acknowledgement that reports a greater stamp. These do not count yet; each has the hidden positions.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = ()
     behind_pending: frozenset[int] = frozenset()  # These SETs have met the changes of a transaction (R21).
     # Set when the batch is sent:
@@ -115,18 +121,21 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     @property
     def below_majority(self) -> bool:
-        """Whether the batch may be answered without an owner that knows a greater stamp (V5)."""
+        """Returns whether W is less than a majority, so that a write may succeed without any owner that knows a greater stamp
+        (V5).
+        """
         return 2 * self.need <= len(self.replicas.owners)
 
     @property
     def prefix(self) -> bytes:
-        """The incarnation of the bucket (T5); b"" while the batch is empty."""
+        """Returns the prefix of the batch's row keys, which names the bucket and its incarnation (T5); b"" if it has no rows."""
         return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
 
     def may_follow_greater_stamp(self, position: int) -> bool:
-        """Returns whether a majority may have had a greater stamp before this SET began (V5). Ask before an objection counts.
+        """Returns whether a majority of the owners may have had a greater stamp before the SET at this position began (V5).
 
-        This node had none, so it need not wait for its log to say so.
+        That is possible while fewer than half of the owners are known to have had none. This node had none, so it counts even
+        before its log has the write. Call this before an acknowledgement that reports a greater stamp is counted.
         """
         replicas = self.sets[position]
         without = self.tally.answered(position)
@@ -135,7 +144,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return 2 * replicas.votes(without, False) < len(replicas.owners)
 
     def close(self) -> None:
-        """Turns the rows into columns. No row comes after that."""
+        """Turns the rows into the columns that are logged and sent. No row may be added afterwards."""
         self.slots, self.row_keys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
         sent = self.records
         if self.has_collections and not self.in_pages:
@@ -143,7 +152,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         self.sent = bases, sent
 
     def by_owner(self) -> dict[NodeId, Sequence[int]]:
-        """The positions of the writes that each node stores."""
+        """Returns, for each owner, the positions of the writes that it has to store."""
         # hot path
         if not self.is_mixed:
             return dict.fromkeys(self.replicas.writers, self.tally.positions)
@@ -154,7 +163,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return dict(positions)
 
     def find_write(self, row_key: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
-        """The write that got the dot, if it is in this batch and has no answer yet."""
+        """Returns the write of this key that got the dot, or None if it is not in this batch or its client has an answer."""
         for position in range(self._indexed_rows, len(self.rows)):
             for write_id, write in self.writes_at(position, actor_prefix):
                 self._writes[write_id] = position, write
@@ -165,15 +174,17 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return write if self.state is OPEN or self.tally.is_open(position) else None
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
-        """The write of a value in a row, if it has one."""
+        """Yields the id and the write of the row at this position. Yields nothing for a repair, or if the row wrote no value."""
         _, row_key, _, record, sink, index = self.rows[position]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
             yield (row_key, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
-    """The dot of the last write of this node in a record, if that wrote a value. The actors of a node begin with its id, and in
-    this run with `actor_prefix` (V2)."""
+    """Returns the dot of this node's last write in a record, or None if there is none or it wrote no value.
+
+    All actors of this node begin with its id. Those of the present run begin with `actor_prefix`, and count as later (V2).
+    """
     own = [
         each
         for each in versions.living_versions(head_of(record))
@@ -184,21 +195,29 @@ def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
 
 
 class WriteBatches(NodeProtocol):
-    """The write batches of a node, from their first write to their last answer."""
+    """Collects the writes of a turn into batches, and keeps each batch from its first write to its last answer."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.open: dict[int, WriteBatch] = {}  # by bucket, group of owners and level
-        self.sent: dict[int, WriteBatch] = {}  # unanswered, by id: the oldest first
-        self.proposed = shared.proposals  # V2: their dots are issued
+        self.sent: dict[int, WriteBatch] = {}  # the batches that wait for answers, by id, the oldest first
+        self.proposed = shared.proposals  # V2: records that were proposed by Paxos, and whose dots are used up
 
     def avoid_proposed(self, row_key: bytes) -> None:
-        """Before a write that does not replace a proposed record: it gets a new actor."""
+        """Makes the next write of the key use a new actor, if this node has proposed a record for the key by Paxos.
+
+        Call it before a write that does not replace the proposed record, because that record has used up dots that the store
+        does not know (V2).
+        """
         if row_key in self.proposed:
             self._dots.retire(self.proposed[row_key][1])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
-        """In the place of an open batch, for changes of groups that this node stores, and that `stored_at` has already."""
+        """Returns a separate open batch, with the owners and level of `like`, for changes that `stored_at` has stored
+        already.
+
+        That owner counts as having acknowledged the batch, and is not sent it (R12).
+        """
         batch = self.open.get(like.apart)
         if batch is None or batch.stored_at != stored_at:
             like.apart = -self._peers.next_id()
@@ -212,8 +231,11 @@ class WriteBatches(NodeProtocol):
     def add(
         self, batch: WriteBatch, slot: int, row_key: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
     ) -> bytes:
-        """Puts a record into an open batch, and into the memtable in the place of `local_record`. Returns the record that this
-        node has now. Raises PageUnreadable before it has changed anything."""
+        """Adds a record to an open batch. If this node stores the batch, the record also replaces `local_record` in the
+        memtable.
+
+        Returns the record that this node has now. If it raises PageUnreadable, it has changed nothing.
+        """
         base = local_record[CHECKSUM]
         state = record
         if type(record) is not bytes:
@@ -237,7 +259,10 @@ class WriteBatches(NodeProtocol):
         return state
 
     def send_again(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """T4: puts these writes of a batch into new ones, for the present owners of their slots: the same records and dots."""
+        """Copies the writes at these positions into open batches for the present owners of their slots (T4).
+
+        The writes keep their records and dots.
+        """
         batch.sent_again = batch.sent_again.union(positions)
         for row in [batch.rows[position] for position in positions]:
             again = self.open_internal(row[0], row[1], batch.need, batch.blind, batch, batch.in_pages, batch.is_repair)
@@ -245,7 +270,7 @@ class WriteBatches(NodeProtocol):
             again.rows.append(row)
 
     def regroup(self) -> None:
-        """Slots have other owners: the open batches are made anew."""
+        """Moves all writes of the open batches into new batches, because the owners of slots have changed."""
         batches = list(self.open.values())
         self.open.clear()
         for batch in batches:
@@ -265,7 +290,12 @@ class WriteBatches(NodeProtocol):
         sloppy: bool = False,
         synced: bool = False,
     ) -> WriteBatch:
-        """The open batch for repairs, or for writes that are made again as those of `first` were (V5)."""
+        """Returns the open batch for a repair or a repeated write with these settings, and creates it if there is none.
+
+        `first` is the batch in which a repeated write was sent before (T4, V5). Its scope, and whether it is local, sloppy
+        and synced, override the arguments. `need` is the number of acknowledgements to wait for. `is_stored` says that this
+        node stores the record even if it is no serving owner.
+        """
         is_repair = not blind if is_repair is None else is_repair
         number = self._topology.owner_set[slot]
         scope = scope if first is None else first.replicas.scope
@@ -296,7 +326,7 @@ class WriteBatches(NodeProtocol):
         return batch
 
     def close(self) -> list[WriteBatch]:
-        """Ends the open batches, and returns them in parts that fit into a frame (B3)."""
+        """Closes all open batches and returns those with writes. A batch that is too large for one frame is split (B3)."""
         parts: list[WriteBatch] = []
         for batch in self.open.values():
             if batch.rows:
@@ -307,6 +337,7 @@ class WriteBatches(NodeProtocol):
         return parts
 
     def _parts(self, batch: WriteBatch) -> list[WriteBatch]:
+        """Splits a batch into closed batches that each fit into a frame, and returns them."""
         size_max = self._config.frame_bytes_max
         sizes = map(len, batch.sent[1])
         parts: list[WriteBatch] = []
@@ -327,7 +358,7 @@ class WriteBatches(NodeProtocol):
         return parts
 
     def find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
-        """The write that got the dot, if it has no answer yet."""
+        """Searches the open and the sent batches for the write that got the dot. Returns None unless its client still waits."""
         for batch in (*self.sent.values(), *self.open.values()):
             write = batch.find_write(row_key, dot, self._dots.prefix)
             if write is not None:

@@ -45,7 +45,10 @@ from ringwise.wire.frame import Frame
 
 
 class WriteQuorum(NodeProtocol):
-    """The write batches of a node that wait for acknowledgements."""
+    """Sends write batches to the owners, counts their acknowledgements, and answers each write when W owners have it.
+
+    An *objection* is an acknowledgement which reports that the owner has a greater stamp, which would hide a SET (V5).
+    """
 
     def __init__(
         self,
@@ -67,7 +70,7 @@ class WriteQuorum(NodeProtocol):
         self._shadowed_writes = ShadowedWrites(shared, batches, linearizable)
         self.relays = RelaySender(shared, self)
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
-        self.unsynced: list[WriteBatch] = []  # the same, for those that wait for the disk in every mode
+        self.unsynced: list[WriteBatch] = []  # like `unlogged`, but these wait for the disk in every sync mode
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
         self._stale: dict[WriteRequest, WriteRequest] = {}
         self._objected: dict[int, WriteBatch] = {}  # by id: batches whose objections wait for a slow owner
@@ -79,13 +82,18 @@ class WriteQuorum(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Whether no owner will get a batch again (V8)."""
+        """Returns whether no refused write waits to be sent again under a newer topology. Tombstone collection needs that
+        (V8).
+        """
         return not self._stale
 
     # -- sending
 
     def send(self, batch: WriteBatch) -> None:
-        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners."""
+        """Logs a closed batch if this node stores it, and queues it for the other owners.
+
+        For an owner that is down or cannot be reached, it asks a fallback node or keeps hints.
+        """
         # hot path
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms)
@@ -138,7 +146,10 @@ class WriteQuorum(NodeProtocol):
             self.fail_hopeless(batch)
 
     def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
-        """R2: this node is a fallback node, and takes the place of an owner."""
+        """Makes this node, as a fallback node, take the place of one owner for the batch (R2).
+
+        That owner is removed from `by_owner`, so the batch is not sent to it, and this node keeps hints for it.
+        """
         batch.by_fallback = frozenset(batch.tally.positions)
         owner = self._fallbacks.own_place(batch.replicas, filter(batch.replicas.has_vote, by_owner))
         if owner is not None:
@@ -148,7 +159,10 @@ class WriteQuorum(NodeProtocol):
             self._hints.keep(owner, batch.row_keys, True)
 
     def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
-        """R10: sends each write once to each other data centre. Leaves in `by_owner` what does not go in this way."""
+        """Sends the writes for several owners in another data centre to one of them, which passes them on (R10).
+
+        Removes what it has sent from `by_owner`. The caller sends the rest directly.
+        """
         topology = self._topology
         everything = batch.tally.positions
         distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
@@ -171,14 +185,19 @@ class WriteQuorum(NodeProtocol):
                         by_owner[owner] = left
 
     def send_directly(self, request: WriteRequest) -> None:
-        """The writes have not reached their owner through a relay. If it has no vote, it gets a hint: the link may be full."""
+        """Sends writes straight to their owner, after they have not reached it through a relay.
+
+        An owner whose answer does not count at this level gets a hint instead, because the link may be full.
+        """
         if request.peer in request.batch.sets[request.positions[0]].distant or not self._ask(request):
             self.lost(request)
 
     def _ask(self, request: WriteRequest) -> bool:
+        """Sends the request to its peer. Returns False if it cannot be sent."""
         return self._peers.ask(request.peer, request, self._frame(request))
 
     def _frame(self, request: WriteRequest) -> Frame:
+        """Returns the encoded message with the writes of a request. If a page is unreadable, it only offers the records."""
         # hot path
         batch = request.batch
         try:
@@ -193,6 +212,7 @@ class WriteQuorum(NodeProtocol):
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
     def _chunk(self, request: WriteRequest) -> bytes:
+        """Returns the encoded rows of a request. Large collections that the peer has to fetch are only offered."""
         # hot path
         batch = request.batch
         positions = request.positions
@@ -210,7 +230,10 @@ class WriteQuorum(NodeProtocol):
         return encode_chunk(pick(batch.slots), pick(batch.row_keys), pick(batch.sent[0]), pick(batch.sent[1]))
 
     def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
-        """V3: the places in `positions` of large collections of which the peer may have missed a change of this node."""
+        """Returns the indexes into `positions` of the large collections of which the peer may have missed a change (V3).
+
+        The peer is offered these collections, and fetches what it lacks, because the latest changes alone would not do.
+        """
         # hot path
         hints = self._hints
         if (hints.ready and not hints.waiting) or not batch.has_collections or batch.in_pages:
@@ -224,8 +247,11 @@ class WriteQuorum(NodeProtocol):
         }
 
     def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
-        """R2, R4: a node lacks these writes; None: all of the request. A fallback node gets these, or else this node keeps hints
-        beside its own records."""
+        """Makes up for writes that the request's peer has not stored, by keeping hints for their owner (R4).
+
+        `positions` None means the whole request. Then a fallback node is asked first, and hints are kept only for writes that
+        no fallback node gets (R2). A node that does not store the batch does neither.
+        """
         batch = request.batch
         batch.is_healthy = False
         if not batch.local:
@@ -244,6 +270,7 @@ class WriteQuorum(NodeProtocol):
             self._hints.keep(request.owner, [batch.row_keys[i] for i in positions], False)
 
     def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
+        """Sends these writes to a fallback node in the place of `owner`, if the level allows it. Returns whether it has (R2)."""
         if not (batch.sloppy and replicas.has_vote(owner)):
             return False
         if batch.started_ms + self._timeout_ms < self._now.now_ms:
@@ -262,7 +289,7 @@ class WriteQuorum(NodeProtocol):
     # -- acknowledgements
 
     def count_logged(self, batches: list[WriteBatch]) -> None:
-        """The log has these batches, which is this node's own acknowledgement."""
+        """Counts this node's own acknowledgement of these batches, now that the commit log has them."""
         for batch in batches:
             batch.end_log_wait()
             self._count(batch, batch.place, batch.tally.positions)
@@ -270,14 +297,19 @@ class WriteQuorum(NodeProtocol):
                 self.fail_hopeless(batch)
 
     def give_up_log(self, batches: list[WriteBatch]) -> None:
-        """The log has failed (S3), so this node will never acknowledge these batches."""
+        """Stops waiting for this node's own acknowledgement of these batches, because the commit log has failed (S3).
+
+        Writes that cannot reach their level without this node fail.
+        """
         for batch in batches:
             batch.end_log_wait()
             self.fail_hopeless(batch)
 
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
-        """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
-        hint is handed over."""
+        """Counts a peer's acknowledgement, and answers the writes that now have enough copies.
+
+        An owner and its fallback node count once, because only one copy is left when the hint is handed over (R2).
+        """
         # hot path
         batch = request.batch
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
@@ -302,8 +334,11 @@ class WriteQuorum(NodeProtocol):
             self._count(batch, request.stands_for or request.peer, fresh)
 
     def _count_with_objections(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
-        """V5: an acknowledgement that tells of a greater stamp counts last. If the others are enough, the SET need not be written
-        again, and must not: an update may have found its value there."""
+        """Counts an acknowledgement, but puts aside the writes for which it reports a greater stamp (V5).
+
+        Such objections count last, once no other owner is worth waiting for. If the other owners are enough, the SET need not
+        be written again, and must not be: an update may have read its value there.
+        """
         batch = request.batch
         shadowed = {request.positions[at] for at, _ in reply.higher}
         if shadowed:
@@ -318,7 +353,10 @@ class WriteQuorum(NodeProtocol):
             self._count_objections(batch, () if batch.is_healthy else self._contested(batch))
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
-        """Those at the `spared` positions go on waiting."""
+        """Counts the objections that were put aside, and notes their greater stamps, so that the SETs are written again.
+
+        Objections to the writes at the `spared` positions go on waiting.
+        """
         objections = batch.objections
         batch.objections = ()
         stamps = batch.greater_stamps
@@ -335,7 +373,11 @@ class WriteQuorum(NodeProtocol):
             self._count(batch, request.owner, [i for i in positions if i not in spared])
 
     def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
-        """V5: notes a SET that an update may have read, although the result of that update is not stored here yet."""
+        """Adds a hidden SET to `batch.contested` if an update may have read it, and its result is not stored here yet (V5).
+
+        `position` is the SET's index in the batch, and `at` its index in the reply. `objectors` is the number of owners that
+        have reported a greater stamp.
+        """
         row_key = batch.row_keys[position]
         replicas = batch.sets[position]
         if batch.need > 2 and objectors < len(replicas.writers) - 1:
@@ -350,10 +392,11 @@ class WriteQuorum(NodeProtocol):
                 batch.contested += ((position, False),)
 
     def _contested(self, batch: WriteBatch) -> set[int]:
-        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here.
+        """Returns the positions of the hidden SETs that an update may have read at a slow owner (V5).
 
-        With W above two, a replaced SET waits until the answers show that no majority had the greater stamp first. For an owner
-        that seems to be down, a SET waits only if that owner holds the key, or an update has replaced the SET elsewhere.
+        Such a SET waits for that owner, or until it is replaced on this node. With W above two, a replaced SET waits until
+        the answers show that no majority had the greater stamp first. For an owner that seems to be down, a SET waits only if
+        that owner has the key's lease, or an update has replaced the SET elsewhere.
         """
         found = set()
         objectors = {self._me, *(request.peer for request, _, _ in batch.objections)}
@@ -375,7 +418,11 @@ class WriteQuorum(NodeProtocol):
         return found
 
     def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
-        """A node has refused some writes of a request, or all."""
+        """Handles a reply in which a peer has refused some or all writes of a request.
+
+        Depending on the reason, the writes are sent again, wait for a newer topology, begin anew as linearizable writes, or
+        count as missed. Writes that can no longer reach their level fail.
+        """
         batch = request.batch
         peer = link.peer
         refused = [(request.positions[at], reason) for at, reason in message.refused]
@@ -416,8 +463,12 @@ class WriteQuorum(NodeProtocol):
         self.fail_hopeless(batch)
 
     def _make_steps(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """V10: these keys are linearizable or guarded, which this owner did not know. A plain SET begins anew; the outcome of
-        others is unknown, unless enough owners have not known it, either."""
+        """Begins the plain SETs at these positions anew by consensus, because an owner has refused them as linearizable
+        (V10).
+
+        This node did not know that their keys are linearizable or guarded. Other writes are left alone: their outcome is
+        unknown, unless enough owners have not known it, either.
+        """
         for position in positions if batch.blind else ():
             version = versions.newest(batch.records[position])
             if version is not None and batch.tally.close(position):
@@ -427,7 +478,10 @@ class WriteQuorum(NodeProtocol):
                 self._linearizable.write_again(key_of(batch.row_keys[position]), version, sink, index, bucket)
 
     def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
-        """Counts one more copy, and answers the writes that have enough."""
+        """Counts the copy of `owner` for the writes at these positions, and answers the writes that now have enough copies.
+
+        A SET that a greater stamp hides is written again first (V5).
+        """
         # hot path
         reached = batch.tally.add(owner, positions)
         if not reached:
@@ -450,7 +504,11 @@ class WriteQuorum(NodeProtocol):
             sinks[i].stored(indexes[i], records[i])
 
     def _answers_later(self, batch: WriteBatch, position: int) -> bool:
-        """R21: the SET counts as later than that transaction, so its client has to find all of it afterwards."""
+        """Delays the answer to a SET until the transaction that it has met on its key has ended (R21).
+
+        The SET counts as later than the transaction, so its client has to find all of the transaction afterwards. Returns
+        False, and delays nothing, if the bucket no longer exists.
+        """
         row_key = batch.row_keys[position]
         sink = batch.sinks[position]
         index = batch.indexes[position]
@@ -465,7 +523,9 @@ class WriteQuorum(NodeProtocol):
     # -- writes that do not reach their level
 
     def lost(self, request: WriteRequest) -> None:
-        """The peer will not answer."""
+        """Stops waiting for a peer that will not answer. Its writes go to a fallback node or get hints, and hopeless ones
+        fail.
+        """
         if request in request.batch.pending:
             del request.batch.pending[request]
             self._missed(request, None if request.missing is None else request.unanswered)
@@ -494,6 +554,7 @@ class WriteQuorum(NodeProtocol):
             self._sent.pop(batch.id, None)
 
     def _fail(self, batch: WriteBatch, position: int, detail: str = "") -> None:
+        """Fails the write at this position with UnknownOutcome, unless its client has an answer already."""
         tally = batch.tally
         if tally.close(position):
             self._shadowed_writes.remember(batch, [position])
@@ -501,7 +562,9 @@ class WriteQuorum(NodeProtocol):
             batch.sinks[position].failed(batch.indexes[position], error)
 
     def give_up(self, detail: str, ended: frozenset[bytes] | None = None) -> None:
-        """Fails all writes, or those to these incarnations of buckets (T5)."""
+        """Fails all sent writes with UnknownOutcome. With `ended`, it fails only those whose bucket prefix is in that set
+        (T5).
+        """
         for batch in [batch for batch in self._sent.values() if ended is None or batch.prefix in ended]:
             del self._sent[batch.id]
             for position in batch.tally.unreached():
@@ -510,14 +573,14 @@ class WriteQuorum(NodeProtocol):
             del self._stale[request]
 
     def _renew(self, batch: WriteBatch) -> None:
-        """B6: an owner is still making the indexes, so the deadline counts from now."""
+        """Restarts the timeout of a batch and its requests, because an owner is still indexing a large collection (B6)."""
         batch.started_ms = self._now.now_ms
         for request in batch.pending:
             if self._peers.is_up(request.peer):
                 self._peers.renew(request.peer, request)
 
     def _check(self, batch: WriteBatch) -> float:
-        """Fails the writes that are past their deadline."""
+        """Fails the unanswered writes of a batch if its deadline has passed. Returns that deadline."""
         is_large = batch.has_collections and len(batch.chunk) >= LARGE_BYTES
         if is_large and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
             self._renew(batch)
@@ -528,6 +591,7 @@ class WriteQuorum(NodeProtocol):
         return due_ms
 
     def _check_objections(self, batch: WriteBatch) -> float:
+        """Counts a batch's objections once the other owners are slow, except for contested SETs. Returns when that is due."""
         slow_ms = batch.started_ms + self._hedge_ms(())
         if not (batch.objections and batch.id in self._sent):
             del self._objected[batch.id]
@@ -536,6 +600,7 @@ class WriteQuorum(NodeProtocol):
         return slow_ms
 
     def _check_stale(self, request: WriteRequest) -> float:
+        """Gives up a request that has waited a whole timeout for a newer topology. Returns the request's deadline."""
         if (due_ms := request.started_ms + self._timeout_ms) <= self._now.now_ms:
             del self._stale[request]
             self.lost(request)
@@ -544,7 +609,11 @@ class WriteQuorum(NodeProtocol):
     # -- a change of owners
 
     def move(self) -> None:
-        """T4, T5: slots have other owners, which get the unfinished writes: the same dots, in frames of the new epoch."""
+        """Passes the unfinished writes of slots that have changed owners to new batches for the present owners (T4, T5).
+
+        The writes keep their dots, and travel in frames of the new epoch. Owners that have refused writes as stale get hints
+        for those that are not sent again.
+        """
         changed = self._topology.changed
         stale = list(self._stale)
         self._stale.clear()

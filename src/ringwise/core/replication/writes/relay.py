@@ -32,10 +32,10 @@ class Coordinator(Protocol):
 
 @dataclass(eq=False, slots=True)
 class _Crossing(Request):
-    """Writes on their way to their owners in one other data centre."""
+    """A request that carries writes to a relay in another data centre, and collects the answers of all owners there."""
 
     sender: RelaySender
-    writes: WriteRequest  # that of the relay
+    writes: WriteRequest  # the request for the owner that is the relay
     waits_for: dict[NodeId, WriteRequest]
     id: int
     started_ms: float
@@ -57,7 +57,7 @@ class _Crossing(Request):
 
 
 class RelaySender(NodeProtocol):
-    """The coordinator's part."""
+    """Sends the coordinator's writes to relays in other data centres, and sends them directly if a relay fails."""
 
     def __init__(self, shared: SharedState, coordinator: Coordinator) -> None:
         super().__init__(shared)
@@ -68,7 +68,11 @@ class RelaySender(NodeProtocol):
         self._deadlines = self._timers.watch(self._crossings, PATIENCE * self._config.request_timeout_ms, self._check)
 
     def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
-        """Sends the same writes to these owners, which are up and in one other data centre. False if they could not be sent."""
+        """Sends `chunk` once, to one of the requests' owners, which relays it to the others. Returns False if it cannot be
+        sent.
+
+        All requests have the same writes, and their owners are up and in one other data centre.
+        """
         # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
         relay = requests[self._topology.rank % len(requests)]
         count = len(requests[0].positions)
@@ -85,7 +89,10 @@ class RelaySender(NodeProtocol):
         return True
 
     def receive(self, crossing: _Crossing, owner: NodeId, reply: WriteReply | None) -> None:
-        """An owner has answered. None: the relay cannot reach it."""
+        """Counts an owner's answer that came through a relay.
+
+        If the owner has refused, or `reply` is None because the relay cannot reach it, the writes go to the owner directly.
+        """
         request = crossing.waits_for.get(owner)
         if request is None:
             return
@@ -99,7 +106,7 @@ class RelaySender(NodeProtocol):
             self.end(crossing)
 
     def end(self, crossing: _Crossing) -> None:
-        """Owners that have not answered through the relay get the writes directly."""
+        """Stops waiting for a relay, and sends the writes directly to the owners that have not answered through it."""
         self._crossings.pop(crossing.id, None)
         self._peers.answered(crossing.writes.peer, crossing.id)
         while crossing.waits_for:
@@ -111,7 +118,7 @@ class RelaySender(NodeProtocol):
         self._coordinator.send_directly(request)
 
     def _check(self, crossing: _Crossing) -> float:
-        """Gives up a relay that is slow."""
+        """Gives up a relay that has not answered in time. Returns the deadline of its request."""
         if (due_ms := crossing.started_ms + PATIENCE * self._timeout_ms) <= self._now.now_ms:
             self.end(crossing)
         return due_ms
@@ -144,7 +151,7 @@ class _PassedOn(Request):
 
 
 class Relay(NodeProtocol):
-    """The relay's part."""
+    """Stores the writes that come from another data centre, and passes them on to the other owners in this one."""
 
     def __init__(self, shared: SharedState, replica: Replica) -> None:
         super().__init__(shared)
@@ -165,9 +172,12 @@ class Relay(NodeProtocol):
                 request.lost(owner)
 
     def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
-        """V8: an owner that has restarted no longer knows which frames are obsolete. So it gets none from before its link."""
+        """Returns whether a relayed write may go to `owner`, which has to be up. The coordinator must still be a member.
+
+        An owner that has restarted no longer knows which frames are obsolete. So it gets no write that was stamped before its
+        link to this node came up (V8).
+        """
         is_member = link.peer not in self._topology.former
-        linked = self._linked[owner] = min(
-            self._linked.get(owner, 0), self._clock.last
-        )  # V7: it may have been set back
+        # V7: the clock may have been set back.
+        linked = self._linked[owner] = min(self._linked.get(owner, 0), self._clock.last)
         return is_member and self._peers.is_up(owner) and message.stamp >= linked

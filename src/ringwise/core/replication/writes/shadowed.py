@@ -38,7 +38,7 @@ from ringwise.core.sink import Then
 
 
 class ShadowedWrites(NodeProtocol):
-    """Writes again what an earlier write would hide."""
+    """Writes a SET again, with a new stamp, if an owner has an earlier write with a greater stamp that would hide it."""
 
     def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: ByConsensus) -> None:
         super().__init__(shared)
@@ -52,7 +52,11 @@ class ShadowedWrites(NodeProtocol):
         self._timer = self._timers.add(self._forget_old)
 
     def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
-        """Of the writes that have reached their level, returns those that are complete. The others are written again."""
+        """Returns the positions in `reached` whose clients can be answered now.
+
+        `reached` has the writes with enough acknowledgements. The SETs among them that a greater stamp hides are left out,
+        and are written again.
+        """
         shadowed = [i for i in reached if i in batch.greater_stamps]
         if batch.below_majority or not batch.blind:
             self.remember(batch, reached if batch.below_majority else shadowed)
@@ -68,11 +72,12 @@ class ShadowedWrites(NodeProtocol):
         return [i for i in reached if i not in batch.greater_stamps]
 
     def _is_replaced(self, batch: WriteBatch, position: int) -> bool:
+        """Returns whether a later write has replaced the write at this position in this node's record."""
         local = self._store.find(batch.slots[position], batch.row_keys[position])
         return bool(local and versions.is_replaced(batch.records[position], local))
 
     def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
-        """Whether the SET, or a write that has replaced it, may have to be written again."""
+        """Returns whether the SET, or a write that has replaced it, may have to be written again above the greater stamp."""
         row_key = batch.row_keys[position]
         version = versions.newest(batch.records[position])
         local = self._store.find(batch.slots[position], row_key)
@@ -81,7 +86,11 @@ class ShadowedWrites(NodeProtocol):
         return find_replacement(head_of(local), version, partial(self._find_write, batch, row_key)) is not None
 
     def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
-        """`may_be_earlier`: a majority may have had the greater stamp before the SET began."""
+        """Waits for the updates of the key that are under way, and then writes the hidden SET again.
+
+        `may_be_earlier` says that a majority may have had the greater stamp before the SET began. Then the SET fails as
+        unknown if an update has replaced both writes. It also fails if the wait outlasts the request timeout.
+        """
         row_key = batch.row_keys[position]
         greater_stamp = batch.greater_stamps[position]
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
@@ -111,6 +120,11 @@ class ShadowedWrites(NodeProtocol):
             self._fail(batch, position, fault.failure)
 
     def _write_above(self, batch: WriteBatch, position: int) -> None:
+        """Writes a hidden SET again above the greater stamp, after loading the key's record if necessary.
+
+        If a later write has replaced the SET, that write is raised instead, or the record is sent unchanged if nothing can
+        hide it. The SET fails as unknown if neither is safe.
+        """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
         record = batch.records[position]
@@ -173,12 +187,19 @@ class ShadowedWrites(NodeProtocol):
         self._fail(batch, position, error)
 
     def _find_write(self, replaced: WriteBatch, row_key: bytes, dot: Dot) -> IssuedWrite | None:
+        """Returns the write that got the dot, if it is under way or still remembered, and otherwise None.
+
+        If `replaced` is a batch at a local level, writes that have ended at a local majority are left out.
+        """
         write_id = row_key, dot
         write = self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
         return None if write and write.has_ended_locally and replaced.replicas.distant else write
 
     def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """These writes have reached a local level. That matters for the SETs under way that wait for other data centres."""
+        """Remembers that these writes have ended at a majority of this data centre alone.
+
+        It does so only while a SET is under way that waits for other data centres, and that they may have replaced.
+        """
         if self._loading or any(sent.blind and not sent.replicas.distant for sent in self._batches.sent.values()):
             for position in () if batch.below_majority else positions:
                 for write_id, write in batch.writes_at(position, self._dots.prefix):
@@ -186,21 +207,24 @@ class ShadowedWrites(NodeProtocol):
                     self._timer.at(self._next_generation_ms)
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
+        """Remembers these ended writes for a while, because a greater stamp can hide them.
+
+        It does so only while a SET is under way that they may have replaced, and that may have to be written again.
+        """
         if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
             for position in positions:
                 self._ended.update(batch.writes_at(position, self._dots.prefix))
                 self._timer.at(self._next_generation_ms)
 
     def _fail(self, batch: WriteBatch, position: int, error: Failure) -> None:
-        """The second write was refused. Nobody can say "not applied", because W owners have the first one."""
+        """Fails a SET that cannot be written again. Its outcome is unknown, because W owners have its first write."""
         self._ended.update(batch.writes_at(position, self._dots.prefix))
         self._timer.at(self._next_generation_ms)
         unknown = UnknownOutcome(needed=batch.need, acknowledged=batch.need, detail=str(error))
         batch.sinks[position].failed(batch.indexes[position], unknown)
 
     def _forget_old(self) -> float:
-        """Forgets the writes that ended more than four request timeouts ago."""
+        """Forgets the writes that ended two to four request timeouts ago. Returns the time at which it has to run next."""
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before = self._ended
             self._ended = {}
@@ -211,9 +235,10 @@ class ShadowedWrites(NodeProtocol):
 def find_replacement(
     record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
 ) -> Sibling | None:
-    """The living version that took the place of another one, if a greater stamp can hide it; `find_write` knows such writes.
+    """Returns the live version in `record` that took the place of `replaced`, or None if no greater stamp can hide it.
 
-    A SET replaces everything. Of other writes, the last one took the place.
+    `find_write` returns the write of a dot if a greater stamp can hide that write. A SET replaces everything, so the latest
+    SET is preferred. Of other writes, the last one took the place.
     """
     sets: list[Sibling] = []
     others: list[Sibling] = []

@@ -58,7 +58,7 @@ from ringwise.core.sink import Sink, resume_write
 
 
 class Put(Protocol):
-    """A client's plain SET in one bucket (`WriteCoordinator.put`)."""
+    """The signature of `WriteCoordinator.put` with the bucket already bound."""
 
     def __call__(
         self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0, /
@@ -66,7 +66,7 @@ class Put(Protocol):
 
 
 class WriteCoordinator(NodeProtocol):
-    """Coordinates writes."""
+    """Turns the writes of clients into new versions, and adds them and the records of repairs to batches for the owners."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class WriteCoordinator(NodeProtocol):
         self.quorum = WriteQuorum(shared, self.batches, linearizable, granter, hints, fallbacks)
         self.open = self.batches.open
         self._proposed = self.batches.proposed
-        # These leave before a write of their key, or the owners would seem to differ.
+        # The open reads are sent before a write of their key, or the owners would seem to differ.
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
@@ -117,10 +117,12 @@ class WriteCoordinator(NodeProtocol):
         stamp: int = 0,
         has_waited: bool = False,
     ) -> None:
-        """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5).
+        """Begins a plain SET, which replaces all versions that this node has of the key (V5). The sink gets the outcome.
 
-        `stamp`: that of the node which has forwarded it. This node's clock has passed it. A write that `has_waited` for
-        anything does not wait for a lock, because later operations on its key could pass it there (B1).
+        The SET is forwarded if this node stores no copy, and goes by consensus if its key or level is linearizable. Without a
+        `bucket`, it uses the default bucket. `stamp` comes from the node that has forwarded the SET, and this node's clock
+        has passed it. A write that `has_waited` for anything does not wait for a lock, because later operations on its key
+        could pass it there (B1).
         """
         # hot path
         bucket = bucket or self._home
@@ -170,6 +172,7 @@ class WriteCoordinator(NodeProtocol):
     def _put_later(
         self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, *rest: object
     ) -> Callable[[], None]:
+        """Returns a function that begins the SET again after a wait, unless its client has given up by then."""
         return partial(resume_write, sink, index, self.put, key, value, level, sink, index, *rest, has_waited=True)
 
     def write(
@@ -185,9 +188,10 @@ class WriteCoordinator(NodeProtocol):
         blind: bool = False,
         has_waited: bool = False,
     ) -> None:
-        """A write with a context or a content type. `stamp`: that of the node which has forwarded it.
+        """Begins a write that may have a causal context or a content type, or be a deletion. The sink gets the outcome.
 
-        The context of a client may be from the future only if the key is, too (V7).
+        Like `put`, it may forward the write or hand it to consensus. `stamp` comes from the node that has forwarded the
+        write. The context of a client may be from the future only if the key is, too (V7).
         """
         if level.linearizable:
             self._linearizable.write(key, write, level, sink, index, bucket)
@@ -259,9 +263,8 @@ class WriteCoordinator(NodeProtocol):
         need = replicas.needed(level.w)
         sloppy = level.sloppy and replicas.votes([*filter(self._peers.is_up, replicas.writers)]) < need
         if sloppy and names is None and isinstance(record, IndexedCollection) and record.encoded_size > SENT_WHOLE_MAX:
-            sink.stored(
-                index, record
-            )  # V3: fallback nodes keep only its changes, and each of these has had its own write
+            # V3: fallback nodes keep only the changes of a large collection, and each change has had its own write.
+            sink.stored(index, record)
         else:
             self.repair(
                 slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope, sloppy, level.synced
@@ -280,7 +283,11 @@ class WriteCoordinator(NodeProtocol):
         sloppy: bool = False,
         synced: bool = False,
     ) -> None:
-        """Brings a merged record to the owners (R3), without a new dot. `names`: only these members of a large collection."""
+        """Sends a merged record to the owners without a new dot, and tells the sink when `need` of them have it (R3).
+
+        If this node is an owner, it first merges the record with its own. `names` limits the repair to these members of a
+        large collection.
+        """
         if row_key[:BUCKET_BYTES] not in self._live:
             sink.failed(index, Flushed())
             return
@@ -302,7 +309,7 @@ class WriteCoordinator(NodeProtocol):
         batch = self.batches.open_internal(
             slot, row_key, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced
         )
-        if is_excerpt:  # it is marked, because it is not the whole record
+        if is_excerpt:  # its base is OFFERED, because it is not the whole record
             batch.rows.append((slot, row_key, OFFERED, record, sink, index))
             return
 
@@ -333,9 +340,11 @@ class WriteCoordinator(NodeProtocol):
         bucket: Bucket,
         is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """The batch for a write; None if the write was refused, or `again` will begin it once more.
+        """Returns the open batch for a write, and opens one if necessary.
 
-        `is_chosen`: it is too late to refuse it (R12), so it may fill the memtable as far as the write of a peer may.
+        Returns None if the write was refused, which the sink has been told, or if it waits and `again` will begin it once
+        more. `is_chosen` says that Paxos has chosen the write, so it is too late to refuse it (R12): it may fill the memtable
+        as far as the write of a peer may.
         """
         if row_key in self._open_reads:
             self.seal()
@@ -345,7 +354,7 @@ class WriteCoordinator(NodeProtocol):
     def _local_record(
         self, slot: int, row_key: bytes, again: Callable[[], None], sink: Sink, index: int
     ) -> bytes | None:
-        """This node's record; None if it has to be loaded, and `again` will run."""
+        """Returns this node's record of the key. Returns None if it is only on disk; then it is loaded, and `again` is called."""
         record = self._store.find(slot, row_key)
         if record is None:
 
@@ -369,8 +378,10 @@ class WriteCoordinator(NodeProtocol):
         bucket: Bucket,
         is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """None if the write was refused, or waits until the cluster has formed. A batch that is not `local` only says that its
-        writes are forwarded."""
+        """Opens a batch for a write, and returns it. A batch that is not `local` only says that its writes are forwarded.
+
+        Returns None if the write was refused, which the sink has been told, or if it waits until the cluster has formed.
+        """
         if self._forming.holds_writes:
             self._forming.wait(again, sink, index)
             return None
@@ -387,7 +398,11 @@ class WriteCoordinator(NodeProtocol):
     def _new_batch(
         self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool, is_chosen: bool
     ) -> WriteBatch:
-        """Raises the reason why the writes cannot reach their level, or must not be taken now."""
+        """Returns an empty batch for writes to the owners of the slot.
+
+        Raises a Failure if too few nodes are up for the level, or if this node must not take writes now, for example because
+        its clock is skewed or its memtable is full.
+        """
         if self._now.skew_ms:
             raise ClockSkewed(self._now.skew_ms)
         replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
@@ -424,6 +439,7 @@ class WriteCoordinator(NodeProtocol):
         self._forwarding.send(forwarded, slot, sink, index)
 
     def _write_merged(self) -> None:
+        """Begins the repairs that the reads of this turn have asked for (R3)."""
         repair = self._reads.quorum.repair
         merged = repair.merged
         repair.merged = []
@@ -431,7 +447,7 @@ class WriteCoordinator(NodeProtocol):
             self.repair(*record)
 
     def seal(self) -> None:
-        """Sends the open batches: writes before reads, which therefore see these writes on every owner (B1)."""
+        """Sends the open write batches and then the open read batches, so that every owner sees the writes first (B1)."""
         if self.open:
             self._send_open()
         self._reads.seal()
@@ -443,7 +459,11 @@ class WriteCoordinator(NodeProtocol):
     # -- a new topology
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """T5: writes to flushed buckets end. All others go on with the present owners."""
+        """Adapts the unfinished writes to a new topology (T5).
+
+        Writes to flushed buckets fail, and all writes fail if this node is no member any more. The others go on with the
+        present owners.
+        """
         if change.ended:
             self._give_up(Flushed(), "the database was flushed meanwhile", change.ended)
         former = self._topology.former.get(self._me)
@@ -455,7 +475,10 @@ class WriteCoordinator(NodeProtocol):
             self._send_open()
 
     def _give_up(self, refusal: Failure, detail: str, ended: frozenset[bytes] | None = None) -> None:
-        """Refuses the writes that no other node has. The outcome of all others is unknown."""
+        """Fails all unfinished writes, or with `ended` those whose bucket prefix is in that set.
+
+        Writes that no other node has get `refusal`. The outcome of all others is unknown.
+        """
         for code, batch in [item for item in self.open.items() if ended is None or item[1].prefix in ended]:
             del self.open[code]
             for _, _, _, _, sink, index in batch.rows:
