@@ -46,17 +46,19 @@ def _only_reads(question: PrepareStep | AcceptStep) -> bool:
 
 
 def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
-    """What an owner tells whose log has failed."""
+    """Returns the vote to send instead of `vote` when this node's log has failed. A prepare that only reads is still
+    answered, but as not logged. Anything else is refused.
+    """
     return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING)
 
 
 class _AfterLog(Struct):
     then: Callable[[], None]
-    position: int = -1  # of the log, at the end of its turn
+    position: int = -1  # the position of the log at the end of the callback's turn; -1 until then
 
 
 class StepAcceptor(VoteTable):
-    """Votes for the leaseholders on this node and on others."""
+    """The Paxos acceptor of this node. It votes on the prepares and accepts of all leaseholders, this node included."""
 
     def __init__(self, shared: SharedState, granter: Granter, replica: Replica) -> None:
         super().__init__(shared, granter)
@@ -85,6 +87,7 @@ class StepAcceptor(VoteTable):
         self.after_log(logged, any(each.is_synced for each in message.questions))
 
     def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
+        """Returns the vote on another node's prepare or accept. Changes that this vote makes chosen are stored at once."""
         self._shared.requests += 1
         if isinstance(message, PrepareStep):
             vote = self.vote(link.peer, message)
@@ -102,6 +105,9 @@ class StepAcceptor(VoteTable):
         return vote
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
+        """Votes on the accepts of several single-key steps together, and stores their changes if it accepts them. It leaves
+        the changes pending if they may hide a plain SET, which the vote then reports.
+        """
         # hot path
         if self._early is not None:
             self.when_loaded(partial(self.receive_several, link, message))
@@ -135,7 +141,9 @@ class StepAcceptor(VoteTable):
             self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
-        """R11: adds the SETs that the changes may hide. The leaseholder has to know of them before any owner stores a change."""
+        """Returns the vote with the plain SETs added that the changes in `chunk` have not seen, and may hide. The leaseholder
+        has to know of these SETs before any owner stores a change (R11).
+        """
         rows = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True)
         passed = []
         room = self._config.frame_bytes_max
@@ -146,6 +154,9 @@ class StepAcceptor(VoteTable):
         return structs.replace(vote, passed=tuple(passed))
 
     def _vote_on_all(self, leaseholder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
+        """Returns one vote for all steps of the message, which is a refusal if any of them must be refused. It records
+        nothing.
+        """
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
         # All are of one incarnation, so the slot that has moved last stands for the others.
@@ -162,15 +173,18 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id)
 
     def _would_hide(self, slot: int, row_keys: Iterable[bytes]) -> bool:
-        """V10: whether the linearizable flag may replace a plain SET that the leaseholder has not compared. It may still
-        reach a majority."""
+        """Returns whether making these keys linearizable could replace a plain SET that the leaseholder has not compared, and
+        that may still reach a majority (V10). A record that is not in memory counts as such a SET.
+        """
         return any((record := self._store.find(slot, row_key)) is None or is_set_aside(record) for row_key in row_keys)
 
     def _want(self, link: Link, name: bytes) -> None:
         self._peers.post(link, encode(Wanted(name)))
 
     def vote(self, leaseholder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
-        """It counts only after `tell`."""
+        """Promises the ballot of a prepare, or accepts the changes of an accept, and returns the vote, which may be a
+        refusal. The vote counts only once it is logged, so pass it through `tell`.
+        """
         # hot path
         topology = self._topology
         name = message.name
@@ -223,6 +237,9 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
     def refusal(self, leaseholder: NodeId, epoch: int, name: bytes, slot: int) -> int:
+        """Returns why a question from this topology epoch must be refused, or 0. BEHIND means that this node's topology is
+        older. STALE means that the slot has moved, the bucket was flushed, or the leaseholder is no longer a member.
+        """
         topology = self._topology
         if epoch > topology.epoch:
             return messages.BEHIND
@@ -230,6 +247,9 @@ class StepAcceptor(VoteTable):
         return messages.STALE if is_void or topology.changed[slot] > epoch else 0
 
     def _check_read_only(self, message: PrepareStep) -> StepVote:
+        """Answers a prepare without a ballot: it reports the keys that differ and whether a step is open, and promises
+        nothing.
+        """
         accepted = NO_BALLOT
         if (group := self.votes_on(message.name, message.scope)) is not None:
             self._settle(group, message.settled)
@@ -237,6 +257,9 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
 
     def _differing(self, message: PrepareStep) -> list[int]:
+        """Returns the positions of the prepare's keys whose checksums differ from this node's, or whose records are not in
+        memory.
+        """
         # hot path
         if not message.checksums:
             return []
@@ -247,24 +270,31 @@ class StepAcceptor(VoteTable):
         return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
 
     def _crossing(self, other: GroupVotes) -> bytes:
-        """The ballot of an open step that has to end first. One that only reads does no harm, but in a lane that is out of use,
-        nobody else would end it."""
+        """Returns the ballot of an open step in the group's `other` lane that has to end before a new step begins, or
+        NO_BALLOT.
+
+        A step that only reads does no harm. It counts only in a lane that is out of use, where nobody else would end it.
+        """
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT
 
     def tell(
         self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False, is_synced: bool = False
     ) -> None:
-        """Calls `then` when the vote counts, or with a refusal if the log has failed."""
+        """Calls `then` with the vote once the log has it, or the disk if `is_synced`. If the log has failed, `then` gets a
+        refusal instead, or for a prepare that `only_reads` a vote that is marked as not logged.
+        """
         self.after_log(lambda: then(_unlogged(vote, only_reads) if self._store.failed else vote), is_synced)
 
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
-        """Calls `then` at the end of this turn, or when the log of this turn is synced (S3), behind its acknowledgements."""
+        """Calls `then` when the log has the entries of this turn, after the acknowledgements of its writes. It also waits for
+        the sync to disk if the sync mode demands that (S3), or with `is_synced`.
+        """
         self.waiting.append(_AfterLog(partial(self._shared.synced_log.after, then) if is_synced else then))
         self._turn.asked |= turn_end.VOTES
 
     def note_logged(self) -> None:
-        """The log has all of this turn."""
+        """Runs the callbacks of `after_log` that are due, at the end of a turn. Those that need a sync wait for a later turn."""
         store = self._store
         waiting = self.waiting
         if store.failed or not store.waits_for_sync:

@@ -42,15 +42,16 @@ class LeaseLost(Busy):
 
 
 class Promise(NamedTuple):
-    """What a majority has told."""
+    """What a majority of the owners has answered to a prepare."""
 
     pending: bytes  # These changes have to be finished before any other step.
-    unread: Container[int]  # For the keys at these positions, the checksums were no read.
+    unread: Container[int]  # The keys at these positions still have to be read.
     is_crossed: bool  # A step of this data centre is open in the other lane.
 
 
 class Agreement:
-    """One ballot, for the running steps of a queue. `scope` chooses the lane.
+    """One Paxos ballot, which this node proposes for the running steps of a queue. `scope` chooses the lane: that of the
+    local data centre, or that of all owners.
 
     `check`, `prepare` and `accept` wait on a fiber. They raise LeaseLost if the steps can begin again, or another Failure.
     """
@@ -71,7 +72,7 @@ class Agreement:
         self.may_accept = False  # A majority has logged its promise.
         self.may_change = False  # It has also logged that a step is open.
         self._is_clear = False  # A majority has promised, and had nothing pending.
-        self._pending_ballot = NO_BALLOT  # The last prepare has found changes with this one.
+        self._pending_ballot = NO_BALLOT  # The last prepare has found pending changes with this ballot.
         self._comparers: set[NodeId] = set()  # These owners have answered each prepare.
         self._writers: Sequence[NodeId] = ()  # These stored the slot when this node accepted the changes.
         self._is_sent = False  # An owner may have accepted the changes.
@@ -83,7 +84,11 @@ class Agreement:
     # -- promise
 
     def check(self, row_keys: list[bytes], checksums: list[bytes]) -> Promise:
-        """Makes a read-only check in the place of the first `prepare`. Nothing can follow it."""
+        """Checks, without a ballot, that a majority has these checksums for the keys and no open step. Returns an empty
+        promise if so, and raises LeaseLost otherwise.
+
+        This read-only check replaces the first `prepare`. No prepare or accept can follow it.
+        """
         assert self.phase is NEW, "a read-only check has no ballot"
         self.phase = CHECKING
         self._acceptor.looking.add(self._queue.row_key)
@@ -102,13 +107,12 @@ class Agreement:
     def prepare(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b""
     ) -> Promise:
-        """Has a majority promise the ballot, and compare these keys. It may be repeated with other keys.
+        """Asks a majority to promise the ballot and to compare these keys, and returns what the owners report. It may be
+        repeated with other keys. `promised_by` is an owner that has already answered the same question with its grant.
 
-        `promised_by` is an owner that has answered the same question with its grant.
-
-        All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it heard,
-        and another after it forgot. So this node's own state counts as it is now, and changes count as pending only if a second
-        prepare finds them.
+        All owners hear of a step that has dropped another step before a majority forgets it. But one owner may have voted
+        before it heard, and another after it forgot. So this node's own state counts as it is now, and changes count as
+        pending only if a second prepare finds them again.
         """
         assert self.phase in (NEW, PREPARING, PROMISED), "after an accept, a ballot reads nothing"
         if self._wait_for_old_votes():
@@ -147,9 +151,10 @@ class Agreement:
     def _ask_for_promises(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId
     ) -> tuple[Round, PrepareStep]:
-        """Returns a round that a majority has answered, and its question.
+        """Sends the prepare, votes on it here, and waits for a majority. Returns the round and the message that was sent.
 
-        A check without grants asks no further owner. If it fails, the steps get a lease, which learns to avoid a slow owner.
+        A read-only check without grants asks only the chosen owners. If it fails, the steps get a lease, whose request learns
+        to avoid a slow owner.
         """
         acceptor = self._acceptor
         lease = self._lease
@@ -172,7 +177,9 @@ class Agreement:
         return round_, question
 
     def _newest_vote(self, round_: Round) -> StepVote:
-        """Returns the vote with the last accepted ballot, and notes any doubt. Of equal ones, a settled one counts."""
+        """Returns the vote with the greatest accepted ballot, this node's own included. Among equal ballots, a vote without
+        pending changes wins. Sets `has_doubt` if an owner reports an earlier step that is still open.
+        """
         if (own := self._acceptor.votes_on(self._queue.row_key, self.scope)) is None:
             raise LeaseLost
         newest = StepVote(0, 0, own.accepted, own.changes)
@@ -183,9 +190,11 @@ class Agreement:
         return newest
 
     def _is_read(self, round_: Round, question: PrepareStep, newest: bytes) -> bool:
-        """Returns whether equal checksums in this round are a read at the level of the steps.
+        """Returns whether equal checksums in this round count as a read at the level of the steps. `newest` is the greatest
+        ballot that a voter has accepted.
 
-        An owner may have compared its records just before it got a step that was not yet settled when this node asked.
+        They do not count if that ballot was not yet settled when this node asked, because an owner may have compared its
+        records just before it got that step.
         """
         replicas = round_.replicas
         is_enough = replicas.votes(round_.agreed, reading=True) >= replicas.needed(self._lease.level.r)
@@ -194,7 +203,8 @@ class Agreement:
     # -- accept
 
     def accept(self, changes: bytes, may_be_stored: bool = False) -> NodeId:
-        """Has a majority accept the changes. Returns an owner that has stored them as ordinary records, or b"".
+        """Asks a majority to accept the changes, and waits until they are chosen. Returns another owner that has already
+        stored them as ordinary records, or b"".
 
         `may_be_stored` says that the other owners have the records from which the changes were made.
         """
@@ -209,7 +219,9 @@ class Agreement:
         return round_.stored_at if round_.stored_at in self._comparers else b""
 
     def _ask_to_accept(self, changes: bytes, may_be_stored: bool) -> Round:
-        """Logs this node's own vote, asks the others, and returns the round when it has ended."""
+        """Runs one round of accepts: logs this node's own vote, and then asks the other owners. Returns the round when it has
+        ended, whether it is won or not.
+        """
         lease = self._lease
         shared = self._shared
         ended = Future()
@@ -235,7 +247,9 @@ class Agreement:
         return round_
 
     def _accept_here(self, round_: Round, question: AcceptStep) -> StepVote:
-        """Returns this node's own vote. If this node refuses, it raises a Failure, and no other owner is asked."""
+        """Accepts the changes at this node, and returns its vote. If this node refuses, it closes the round before any other
+        owner is asked, and raises a Failure.
+        """
         self._writers = round_.replicas.writers
         own = self._acceptor.vote(self._me, question)
         if not own.refused:
@@ -249,16 +263,17 @@ class Agreement:
         raise LeaseLost
 
     def _is_any_other_enough(self, replicas: Replicas) -> bool:
-        """Returns whether this node is a majority with each one of the other owners."""
+        """Returns whether this node and any single other owner together are a majority."""
         if not replicas.special:
             return len(replicas.owners) <= 3 and self._me in replicas.owners
         others = [owner for owner in replicas.writers if owner != self._me and replicas.has_vote(owner)]
         return all(replicas.is_majority((self._me, owner)) for owner in others)
 
     def _may_ask_new_owners(self) -> bool:
-        """Returns whether the present owners of a moved slot may be asked to accept the same changes (T4).
+        """Returns whether an accept that a move of the slot has cut short may be repeated at the slot's present owners (T4).
 
-        They have the votes of the earlier ones (recovery.py). But no other node knows of all ballots that were forgotten.
+        They have got the votes of the earlier owners (recovery.py). But no other node knows all ballots that were forgotten,
+        so this node must still store the slot, unless no owner is new.
         """
         topology = self._shared.topology
         writers = topology.sets[topology.owner_set[self._queue.slot]].writers
@@ -267,7 +282,9 @@ class Agreement:
     # -- settle
 
     def end(self, is_stored: bool) -> None:
-        """Settles the ballot if it has left nothing open. `is_stored` says that a majority has stored what was accepted."""
+        """Ends the agreement. If its ballot has left nothing open, it settles the ballot and tells the owners in this data
+        centre. `is_stored` says that a majority has stored the accepted changes as ordinary records.
+        """
         phase = self.phase
         self.phase = ENDED
         assert phase is not ENDED
@@ -292,7 +309,9 @@ class Agreement:
         return round_, (round_.id, epoch, lease.slot, self.scope, lease.row_key, self._ballot, lease.keeps)
 
     def _failure_of(self, round_: Round) -> Failure:
-        """Returns the failure of the steps after a round that was of no use."""
+        """Returns the failure to raise after a round that was lost. It is an unknown outcome if an owner may have accepted
+        the changes, LeaseLost if another try may help, and otherwise QuorumNotReached.
+        """
         if self._is_sent:
             return _unknown(round_)
         is_outbid = any(vote.refused == messages.OUTBID for vote in round_.votes.values())

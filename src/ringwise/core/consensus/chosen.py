@@ -36,13 +36,19 @@ KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
 
 
 def _merged(local: bytes, present: bytes | None, after: bytes) -> bytes:
-    """Returns what replaces this node's present record, which was `local` when the steps ran. Raises Busy or PageUnreadable."""
+    """Returns the record to store for a step's result `after`, merged with this node's `present` record if that is no longer
+    the `local` record on which the step ran.
+
+    Raises Busy if the present record is not in memory or cannot take the change. It may also raise PageUnreadable.
+    """
     if present is None or (present is not local and refuses(present, after)):
         raise Busy(NOT_STORED)
     return to_store(local, present, after)
 
 
 class ChosenChanges(NodeProtocol):
+    """Writes the results of steps as ordinary records, to this node and to the other owners."""
+
     def __init__(
         self,
         shared: SharedState,
@@ -66,12 +72,15 @@ class ChosenChanges(NodeProtocol):
         is_chosen: bool = True,
         are_own: bool = False,
     ) -> bool:
-        """Writes the changes of some keys of one group in one frame. Each key then gets the outcome of its write.
+        """Begins to write the changes of some keys of one group in one frame. Each key is a sink, and gets the outcome of its
+        write.
 
-        Returns False if it has begun no write. Then only one of the keys has got a failure, or `again` will be called.
-        `stored_at` is an owner that has the changes already, or b"". Plain SETs since `since_ms` may be written again (R11).
-        Changes that the owners have not agreed on may still be refused for lack of room. `are_own` says that the steps
-        have used only this node's records, and no pending change, so that nothing has come in while those are unchanged.
+        Returns False if no write has begun. Then only one of the keys has got a failure, or `again` will be called.
+
+        `stored_at` is an owner that has the changes already, or b"". Plain SETs since `since_ms` that the changes hide are
+        written again (R11). Without `is_chosen`, the write may still be refused for lack of room. `are_own` says that the
+        steps have used only this node's records, and no pending change, so an unchanged record needs no check for incoming
+        data.
         """
         # hot path
         merged = []
@@ -112,7 +121,9 @@ class ChosenChanges(NodeProtocol):
     def _batch_for(
         self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
     ) -> WriteBatch | None:
-        """Returns the batch for the changes, or None. The open reads of any of their keys leave first (B1)."""
+        """Returns the write batch that takes the changes, or None if they are refused or have to wait. Unsent reads of their
+        keys are sent first (B1).
+        """
         key = changes[0][0]
         if open_reads := self._reads.open_keys:
             key = next((each for each, _, _ in changes if each.row_key in open_reads), key)
@@ -122,9 +133,8 @@ class ChosenChanges(NodeProtocol):
         if stored_at and batch.local and batch.need > 1:
             return self._writes.batches.open_apart(batch, stored_at)
         if not batch.local and self._topology.stores(self._peers.me, key.slot):
-            return self._writes.batches.open_apart(
-                batch, b""
-            )  # T4: this node gives up its place, and still has a vote.
+            # This node is handing the slot over, and still has a vote (T4).
+            return self._writes.batches.open_apart(batch, b"")
         return batch
 
 
@@ -145,7 +155,9 @@ class Writer:
         self._then = then
 
     def store(self, change: Change) -> bool:
-        """Begins the write of a change whose key is in memory. Returns False if it cannot, and the change is not stored."""
+        """Begins the write of a chosen change whose key is in memory. Returns False if the write could not begin, in which
+        case the change counts as ended but not stored.
+        """
         # hot path
         changes = [(change, change.record, change.after)]
         return self.chosen.store(changes, change.stored_at, self._since_ms, self.count_ended, True, True)

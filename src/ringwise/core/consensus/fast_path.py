@@ -54,9 +54,9 @@ class _Proposal(Struct, Sink, eq=False):
     writer: Writer
     change: Change
     receipt: Change | None = None
-    written: bytes = b""  # This is as in `Ending`.
+    written: bytes = b""  # This becomes `Ending.written`.
     is_chosen: bool = False
-    has_third_vote: bool = False  # The third owner was asked for one, at least.
+    has_third_vote: bool = False  # The third owner was asked for a vote, and may have given it.
 
     def begin_again(self) -> None:
         self.then(AGAIN)
@@ -66,16 +66,20 @@ class _Proposal(Struct, Sink, eq=False):
 
 
 class FastPath(NodeProtocol):
+    """Runs steps on one key under the promise that came with the lease, and has the owners accept their change."""
+
     def __init__(self, shared: SharedState, keys: LeasedKeys, short_cut: ShortCut) -> None:
         super().__init__(shared)
         self._keys = keys
         self._short_cut = short_cut
         self._acceptor = keys.acceptor
-        # This node has accepted these in this turn. They are sorted by granting owner, set of owners, bucket, epoch and sync.
+        # The proposals that this node has accepted in this turn, by granting owner, set of owners, bucket, epoch and sync.
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
 
     def promised_record(self, queue: KeyQueue, prepare: Prepare) -> bytes | None:
-        """Returns this node's record if the promise that came with the grant is all that the steps need, and None otherwise."""
+        """Returns this node's record of the key if the running steps can take the fast path, and None otherwise. They can if
+        all use only the prepared key, and the promise that came with the grant still holds for that record.
+        """
         # hot path
         for each in queue.running:
             if each.key != prepare.key or each.step.is_several:
@@ -87,7 +91,9 @@ class FastPath(NodeProtocol):
         return record if not may_be_evicted and self._keys.is_promised(queue.lease, prepare, record) else None
 
     def run(self, queue: KeyQueue, prepare: Prepare, record: bytes, then: End) -> None:
-        """Runs the steps on the record that `promised_record` has returned, and has the owners agree on their change."""
+        """Runs the queue's steps on `record`, which `promised_record` has returned, and asks the owners to accept their
+        change. `then` is told how the attempt has ended.
+        """
         # hot path
         lease = queue.lease
         level = without_fallbacks(lease.level) if lease.level.sloppy else lease.level
@@ -103,6 +109,9 @@ class FastPath(NodeProtocol):
     # -- run
 
     def _run_and_accept(self, proposal: _Proposal, record: bytes, is_on_fiber: bool) -> None:
+        """Runs the steps, and accepts their change at this node. If they have had to wait, need other keys or have made a
+        large change, a proposer takes over instead.
+        """
         # hot path
         queue = proposal.queue
         prepare = proposal.prepare
@@ -135,7 +144,9 @@ class FastPath(NodeProtocol):
             self._accept_here(proposal)
 
     def _is_first_run(self, queue: KeyQueue, receipt: bytes) -> bool:
-        """Returns whether the step with this receipt runs alone, and this node lacks the receipt as the other owner does."""
+        """Returns whether the only running step has the receipt with this row key, and this node has not stored that receipt.
+        The other owner has said the same with its promise, so the step has not run before (R19).
+        """
         # hot path
         step = queue.running[0].step
         if len(queue.running) > 1 or type(step) is not StepWithReceipt:
@@ -145,7 +156,12 @@ class FastPath(NodeProtocol):
     def _run_steps(
         self, proposal: _Proposal, working_copy: WorkingCopy, fiber: Fiber | None
     ) -> tuple[bytes | None, Row | None]:
-        """Runs the steps. Returns the record after them, and its change if they have made a small one."""
+        """Runs the steps on the working copy. Returns the resulting record, and the row that carries the change to other
+        owners.
+
+        The record is None if the steps need a proposer. The row is None if nothing has changed, or if the change is too
+        large.
+        """
         # hot path
         change = proposal.change
         before = change.record
@@ -172,7 +188,7 @@ class FastPath(NodeProtocol):
     # -- accept
 
     def _accept_here(self, proposal: _Proposal) -> None:
-        """Logs this node's own vote. The other owner is asked at the end of the turn."""
+        """Accepts the proposed change at this node, and logs that vote. The other owner is asked at the end of the turn."""
         # hot path
         queue = proposal.queue
         change = proposal.change
@@ -191,7 +207,7 @@ class FastPath(NodeProtocol):
         self._unsent[kind].append(proposal)
 
     def _send(self) -> None:
-        """Begins the rounds for the proposals of a turn, when the log has this node's votes."""
+        """Asks the other owners to accept this turn's proposals, as soon as the log has this node's own votes on them."""
         if self._journal.entries and not self._store.failed:
             self._acceptor.after_log(self._send)
             return
@@ -270,7 +286,9 @@ class FastPath(NodeProtocol):
             self._give_up(proposal)
 
     def _settle_unchanged(self, proposal: _Proposal) -> None:
-        """Settles steps that have changed nothing. For linearizable replies, this node's record has to be on the disk."""
+        """Settles the ballot of steps that have changed nothing. Linearizable steps first wait until this node's log is
+        synced, because their replies rest on its record.
+        """
         proposal.queue.lease.take_ballot()
         if proposal.change.level.synced:
             self._acceptor.after_log(partial(self._settle, proposal), is_synced=True)
@@ -287,7 +305,9 @@ class FastPath(NodeProtocol):
         proposal.then(Ending(None, proposal.written) if proposal.written else DONE)
 
     def _give_up(self, proposal: _Proposal, needed: int = 2, acknowledged: int = 1) -> None:
-        """Ends the steps with an unknown outcome. The change stays pending, and inquiry.py asks what becomes of it."""
+        """Ends the steps of a proposal with an unknown outcome. Their change stays pending, and inquiry.py finds out whether
+        it takes effect.
+        """
         change = proposal.change
         is_proposed = self._shared.proposals.pop(change.row_key, None) is not None
         self._dots.retire(change.after)  # V2: another leaseholder may still store these dots.

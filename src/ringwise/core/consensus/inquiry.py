@@ -33,7 +33,9 @@ _TAKEN, _DROPPED, _UNTOLD = b"+", b"-", b"?"
 
 
 class _Question(Step, kw_only=True):
-    """Looks for the dot in the record. Another node gets this step as a plain read, whose outcome tells nothing."""
+    """A step that looks for a dot in a key's record, to tell whether a change has taken effect. If it is forwarded, the other
+    node runs it as a plain read, whose outcome tells nothing.
+    """
 
     key: bytes
     row_key: bytes
@@ -58,7 +60,9 @@ class _VerdictSink(Then):
 
 
 class Inquiry(NodeProtocol):
-    """Answers the steps that have run under one lease. The queue of their key goes on with other steps meanwhile."""
+    """Finds out what became of the steps of one attempt whose outcome is unknown, and answers them. The queue of their key
+    goes on with other steps meanwhile.
+    """
 
     def __init__(
         self,
@@ -85,13 +89,15 @@ class Inquiry(NodeProtocol):
         self._dot = self._dot_of(ending.undecided) if ending.undecided else None
 
     def _dot_of(self, change: Undecided) -> Dot | None:
-        """Returns the last dot that the steps have issued, or None if no dot tells what became of them."""
+        """Returns the greatest dot that this node has issued for the change, by which a later record shows whether the change
+        has taken effect. Returns None if no dot can show that.
+        """
         before, after = (seen_dots(each).last_counters(self._dots.prefix) for each in (change.before, change.after))
         issued = [dot for dot in after.items() if dot[1] > before.get(dot[0], 0)]
         return max(issued) if issued and change.is_traceable else None
 
     def begin(self) -> None:
-        """Starts the job that answers each step, or runs it again."""
+        """Starts a background job that finds out what became of the steps, and then answers each or runs it again."""
         self._shared.jobs.start(self._run)
 
     def _run(self, job: Job) -> None:
@@ -105,7 +111,9 @@ class Inquiry(NodeProtocol):
             self._give_up()
 
     def _find_out(self, job: Job) -> bytes:
-        """Returns what became of the change: _TAKEN, _DROPPED or _UNTOLD."""
+        """Returns _TAKEN if the change has taken effect, _DROPPED if it never will, or _UNTOLD if that cannot be found out.
+        It tries again while a majority is worth waiting for.
+        """
         level = self._level
         change = self._undecided
         # A level that needs more than a majority may not be reached by the leaseholder that finishes the steps.
@@ -127,7 +135,9 @@ class Inquiry(NodeProtocol):
         return replicas.is_majority([self._peers.me, *self._peers.up(replicas.writers)])
 
     def _ask(self, job: Job, question: _Question) -> bytes:
-        """Runs the question as a step, and returns its verdict. Raises the Failure of the step."""
+        """Runs the question as a step on its key, and returns _TAKEN, _DROPPED or _UNTOLD. Raises the step's Failure if it
+        fails.
+        """
         level = without_fallbacks(self._level)
         verdict: bytes = job.wait(
             lambda then: self._run_step(question.key, question, level, _VerdictSink(then, then), 0, self._bucket)
@@ -135,11 +145,14 @@ class Inquiry(NodeProtocol):
         return verdict
 
     def _is_worth_waiting(self) -> bool:
-        """Returns whether a step that decides should wait for a majority. The sender of a forwarded one waits itself (R19)."""
+        """Returns whether to keep asking, because a client of this node waits for a deciding step, and a majority may still
+        answer in time. For a forwarded step, its sender does the waiting (R19).
+        """
         own = next((each for each in self._steps if each.decides and not each.sink.is_forwarded()), None)
         return own is not None and may_learn_outcome(self._shared, self._slot, self._level, own.arrived_ms)
 
     def _run_again(self) -> None:
+        """Runs the dropped steps again. A step that was forwarded, or whose deadline has passed, is refused instead."""
         for each in self._steps:
             if each.sink.is_forwarded() or self._terms.is_late(self._slot, each):  # R1: its sender may have given up
                 each.sink.failed(each.index, Busy(OVERTAKEN))
@@ -147,7 +160,9 @@ class Inquiry(NodeProtocol):
                 self._run_step(each.key, each.step, each.asked, each.sink, each.index, self._bucket)
 
     def _give_up(self) -> None:
-        """Fails the steps. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
+        """Fails the steps whose outcome stays unknown. A step that had failed by itself keeps its own error. The sink of a
+        blocking pop may instead hold the reply back, to deliver it later (R14).
+        """
         for each in self._steps:
             outcome = each.outcome
             if not (
@@ -156,9 +171,11 @@ class Inquiry(NodeProtocol):
                 each.refuse(self._failure)
 
     def _deliver(self, waiting: Waiting) -> None:
-        """Delivers a reply that a sink has kept, if the change has lasted.
+        """Sends a step the reply that its sink has held back, if this node's record shows the change. Otherwise it fails the
+        step.
 
-        By now, a later step has finished or dropped what was undecided (R12). Another update may have run beside a write (R11).
+        By now, a later step has finished or dropped an undecided change (R12). For a fenced write, the record must be
+        unchanged, because another update may have run beside it (R11).
         """
         if self._undecided is not None:
             record = self._store.find(self._slot, self._undecided.row_key)

@@ -15,8 +15,11 @@ _SYNCED, _UNSYNCED = b"s", b"-"
 
 
 class Placement(NamedTuple):
-    """Of a staged copy (V11). A restart loses such a copy, so no intent can promise it. Its participant is stored when all
-    others are prepared, and the step commits if that has happened (the *last agent* of Samaras et al. 1993)."""
+    """Names a staged copy (V11) on which the decision of a transaction depends.
+
+    A restart loses a staged copy, so no intent can promise it. Its participant is stored when all others are prepared, and
+    the transaction commits if that has happened (the *last agent* of Samaras et al. 1993).
+    """
 
     actor: bytes  # of the copy
     key: bytes
@@ -30,6 +33,8 @@ def placement_in(encoded: bytes) -> Placement | None:
 
 
 class Intent(NamedTuple):
+    """The first row of a transaction's prepared changes, which says where the decision to commit or abort is kept."""
+
     slot: int
     row_key: bytes  # of the decision
     is_synced: bool  # the changes are linearizable, so the decision has to survive a power cut, too
@@ -41,6 +46,7 @@ class Intent(NamedTuple):
 
 
 def intent_in(changes: bytes) -> Intent | None:
+    """Returns the intent at the head of these pending changes, or None if they are not those of a transaction."""
     chunk = decode_chunk(changes)
     if not chunk.records or chunk.records[0]:
         return None

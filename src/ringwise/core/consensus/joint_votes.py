@@ -28,7 +28,7 @@ from ringwise.core.peers.messages import BulkGroup, NodeId
 
 
 class Proposal(Protocol):
-    """The leaseholder of a participant asks for a vote on these terms."""
+    """The terms on which a transaction's participant asks for a vote."""
 
     peer: NodeId
     ballot: bytes
@@ -38,8 +38,10 @@ class Proposal(Protocol):
 
 
 class JointVote(Struct, eq=False):
+    """One promise or accept of this owner that covers all groups of a transaction's participant."""
+
     proposal: Proposal
-    groups: dict[bytes, BulkGroup]  # The key is the name. Each has an intent.
+    groups: dict[bytes, BulkGroup]  # the groups by name, each with an intent
     used_ms: float
     is_near: bool
     must_tell: bool
@@ -55,14 +57,14 @@ class JointVote(Struct, eq=False):
 
 
 class JointVotes(NodeProtocol):
-    """Keeps the tables and the rows. The rules of the votes are in vote_table.py."""
+    """Keeps an owner's joint votes in memory and in its log. The rules of voting are in vote_table.py."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self._slot = slot_of(STEPS)  # The rows lie there.
+        self._slot = slot_of(STEPS)  # The rows of votes lie in this slot.
         self.all: dict[JointVote, None] = {}  # The oldest come first.
-        self.by_ballot: dict[bytes, JointVote] = {}  # These are open.
-        self.open: dict[bytes, JointVote] = {}  # The key is the name of a group, as in the next.
+        self.by_ballot: dict[bytes, JointVote] = {}  # the open votes
+        self.open: dict[bytes, JointVote] = {}  # the open vote of each group, by the group's name
         self.settled: dict[bytes, JointVote] = {}
         self.to_forget = deque[JointVote]()
 
@@ -114,7 +116,7 @@ class JointVotes(NodeProtocol):
         self.to_forget.append(vote)
 
     def drop(self, vote: JointVote) -> None:
-        """It must be closed."""
+        """Forgets a joint vote, and deletes its row from the log. The vote must have been closed."""
         # hot path
         settled = self.settled
         del self.all[vote]

@@ -47,9 +47,9 @@ class Waiting(Struct, eq=False):
     index: int
     arrived_ms: float
     barrier: WriteBarrier | None  # This write barrier began after the step arrived.
-    decides: bool  # The step says so, or is linearizable.
+    decides: bool  # It is a deciding step, or is linearizable.
     asked: Level  # The client or a condition has asked for this level. At `linearizable`, changed keys become linearizable.
-    outcome: Outcome | Failure = b""  # This is that of its last run.
+    outcome: Outcome | Failure = b""  # the outcome of the step's last run
     was_queued: bool = False  # It has waited for another leaseholder, so its deadline is later.
 
     def answer(self) -> None:
@@ -64,12 +64,14 @@ class Waiting(Struct, eq=False):
             self.sink.failed(self.index, outcome)
 
     def is_abandoned(self) -> bool:
-        """Returns whether the step may write, and its client may have given it up (R22)."""
+        """Returns whether the step must not run any more, because it could write, and its client may have given up on it
+        (R22).
+        """
         # hot path
         return self.sink.is_abandoned(self.index) and not self.step.only_reads
 
     def refuse(self, failure: Failure) -> None:
-        """Tells the sink that the read or the write has failed. A step that had failed by itself keeps its own error."""
+        """Fails the step with the `failure` of its attempt. A step that had failed by itself keeps its own error."""
         self.sink.failed(self.index, self.outcome if isinstance(self.outcome, Failure) else failure)
 
 
@@ -80,9 +82,8 @@ class Undecided(NamedTuple):
     row_key: bytes
     before: bytes
     after: bytes
-    is_traceable: (
-        bool  # It is not if a plain SET has covered its dots, which it does whether the change takes effect or not.
-    )
+    # Its dots show whether it has taken effect. They do not once a plain SET has covered them, which it does either way.
+    is_traceable: bool
 
 
 class Ending(Struct, frozen=True):
@@ -115,9 +116,8 @@ class KeyQueue(Struct, eq=False):
     has_scripts: bool  # One of the steps could use other keys of the group, or did.
     running: list[Waiting] = []
     needs: int = NOTHING  # It becomes GRANT after a read-only check has failed, and then PROMISE.
-    progress: tuple[bytes, float] | None = (
-        None  # While a step waits long, this is the key's checksum, and its last change.
-    )
+    # While a step waits long, this is the key's checksum, and the time of its last change.
+    progress: tuple[bytes, float] | None = None
 
     def add(self, waiting: Waiting, is_wide: bool) -> None:
         self.is_wide |= is_wide
@@ -126,7 +126,9 @@ class KeyQueue(Struct, eq=False):
         self.waiting.append(waiting)
 
     def start(self, level: Level) -> None:
-        """Lets the first steps run: those that have this level, and as many as may share an attempt."""
+        """Moves steps from the front of `waiting` to `running`. It stops at the first step with another level, or at the
+        limits of one attempt.
+        """
         # hot path
         waiting = self.waiting
         if level.synced:
@@ -147,13 +149,13 @@ class KeyQueue(Struct, eq=False):
         self.waiting = waiting[count:]
 
     def keep(self, count: int) -> None:
-        """Keeps so many steps running. The others go back to the front of the queue."""
+        """Leaves the first `count` steps in `running`, and moves the others back to the front of `waiting`."""
         if count < len(self.running):
             self.waiting[:0] = self.running[count:]
             self.running = self.running[:count]
 
     def drop(self, steps: list[Waiting]) -> None:
-        """Removes steps, which the caller has to answer."""
+        """Removes these steps from the queue, whether they run or wait. The caller has to answer them."""
         is_dropped = {*steps}.__contains__
         self.running = [*filterfalse(is_dropped, self.running)]
         self.waiting[:] = filterfalse(is_dropped, self.waiting)
@@ -167,7 +169,7 @@ class KeyQueue(Struct, eq=False):
         return running
 
     def forget_outcomes(self) -> None:
-        """Discards the outcomes of a run that has had no effect."""
+        """Clears the outcomes of the running steps, after a run that has had no effect."""
         for each in self.running:
             each.outcome = b""
 
@@ -176,15 +178,19 @@ class KeyQueue(Struct, eq=False):
         self.is_wide = True
 
     def require(self, needs: int) -> None:
-        """Notes that the first steps need at least this from the owners, even if they only read."""
+        """Notes that the next attempt needs at least a GRANT or a PROMISE from the owners, even if its steps only read."""
         self.needs = max(self.needs, needs)
 
     def require_again(self, needs: int) -> None:
-        """Notes the same for the steps of a failed attempt. If none of them is left, the next ones begin with nothing."""
+        """Notes that the steps of a failed attempt need at least a GRANT or a PROMISE from the owners when they run again. If
+        no step is running any more, it resets `needs` to NOTHING.
+        """
         self.needs = max(self.needs, needs) if self.running else NOTHING
 
     def note_fallback(self) -> None:
-        """Tells the running steps that a fallback node has counted. A script learns of it only from a proposer."""
+        """Tells the sinks of the running steps that a fallback node has counted towards their quorum. If a script is among
+        them, the queue is marked as wide, because a script learns of a fallback node only from a proposer.
+        """
         self.is_wide |= self.may_widen()
         for each in self.running:
             each.sink.fallback_counted(each.index)
@@ -203,19 +209,23 @@ class KeyQueue(Struct, eq=False):
     # -- what the running steps need
 
     def must_agree(self) -> bool:
-        """Returns whether a step decides, at a level that has a majority. A lone owner needs no agreement."""
+        """Returns whether the running steps need Paxos: one of them is a deciding step, and their level uses a majority. A
+        lone owner needs no agreement.
+        """
         lease = self.lease
         return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)
 
     def makes_linearizable(self) -> bool:
-        """Returns whether a step makes the keys that it changes linearizable."""
+        """Returns whether any running step was asked for at `linearizable`, and so makes the keys that it changes
+        linearizable.
+        """
         return True in map(_is_asked_linearizable, self.running)
 
     def may_widen(self) -> bool:
-        """Returns whether a step could use other keys of the group."""
+        """Returns whether any running step, such as a script, could use other keys of the group."""
         return any(isinstance(each.step, WideStep) for each in self.running)
 
     def names(self) -> Names:
-        """Returns the members of a collection that the steps use, or None if they may use all."""
+        """Returns the names of the collection's members that the running steps use, or None if they may use all members."""
         of_each = [each.step.names() for each in self.running]
         return None if None in of_each else {name for names in of_each for name in names or ()}

@@ -36,7 +36,9 @@ class _ContextReader(Then):
 
 
 class LateHandover(NodeProtocol):
-    """Hands over the late writes of this node, in the background. Each write is a job."""
+    """Merges the late writes that this node keeps into their keys, in background jobs. A late write is an ordinary write that
+    arrived after its key had become linearizable.
+    """
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
@@ -65,7 +67,9 @@ class LateHandover(NodeProtocol):
         return SOON if late.queue else self._retry_ms
 
     def _hand_over(self, key: bytes, job: Job) -> None:
-        """Deletes a late write once its key has it. Otherwise the write waits for another try."""
+        """Merges the late write that is stored under `key` into its linearizable key, and then deletes it. After a failure,
+        the write is kept for another try.
+        """
         state = self._load(job, key)
         is_done = state is not None and self._deliver(job, written_row(key), state)
         if is_done and not (self._store.failed or self._shared.keeps_records):
@@ -91,7 +95,9 @@ class LateHandover(NodeProtocol):
         return state
 
     def _deliver(self, job: Job, row_key: bytes, state: bytes) -> bool:
-        """Brings a state to its key. Returns whether its row is no longer needed."""
+        """Makes sure that a linearizable key has seen the `state` of a late write. Returns True if the late write may be
+        deleted, and False if it needs another try.
+        """
         if not state:
             return True
         if row_key[:BUCKET_BYTES] in self._store.held:  # S13: an undo needs it.
@@ -108,7 +114,9 @@ class LateHandover(NodeProtocol):
             self._bytes -= size
 
     def _key_lacks(self, job: Job, bucket: Bucket, row_key: bytes, state: bytes) -> bool:
-        """Returns whether the state still has to be merged into its key. Raises the Failure of the read."""
+        """Returns whether the state of a late write still has to be merged into its key, which it reads at `linearizable`.
+        Raises the read's Failure if that fails.
+        """
         if is_delta(state) and not is_memory_row(row_key):  # No step has seen it.
             return True
         read = self._linearizable.read
@@ -118,7 +126,9 @@ class LateHandover(NodeProtocol):
         return not (has_seen_all(agreed, state) or is_evicted)
 
     def _merge(self, job: Job, row_key: bytes, state: bytes) -> bool:
-        """Has the owners agree on the merge. Returns False if the bucket was flushed, and raises the Failure of the step."""
+        """Merges the state of a late write into its key by an agreed step, and returns True. Returns False if the bucket was
+        flushed, and raises the step's Failure if that fails.
+        """
         if (bucket := self._bucket_of(row_key)) is None:
             return False
         step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))

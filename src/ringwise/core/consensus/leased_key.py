@@ -21,7 +21,7 @@ class LeasedKey(Sink):
     bucket: Bucket
     level: Level
     differs: bool  # Fewer than R owners have all of the record.
-    all_answered: bool | None  # This is about the second read, and None if there was none (S7).
+    all_answered: bool | None  # The second read has reached all owners (S7). It is None if there was no such read.
     is_remnant: bool  # The other owners may have evicted a later write than this record (S7).
     record: bytes  # The last run of the steps began with this.
     floor: int  # This is the least stamp of their writes. With 0, they have that of the clock.
@@ -40,6 +40,8 @@ class LeasedKey(Sink):
         self.all_answered = asks_all  # type: ignore[misc]
 
     def note_evicted_write(self) -> None:
-        """Notes that an owner has evicted a write that another one has missed (S7). No second read could help then."""
+        """Notes that this record may be outdated, because an owner has evicted a write that another owner has missed (S7). It
+        also rules out the second read, which could not find that write either.
+        """
         self.is_remnant = True  # type: ignore[misc]
         self.all_answered = bool(self.all_answered)  # type: ignore[misc]

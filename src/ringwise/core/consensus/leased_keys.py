@@ -61,7 +61,9 @@ class _HintQuestion(Request):
 
 
 class LeasedKeys(NodeProtocol):
-    """Serves the steps of this node, on whichever route they run. It also gives them the other protocols that they use."""
+    """Reads leased keys and makes their working copies, for fenced and agreed steps alike. It also holds the protocols that
+    steps use, such as leases, fences and rounds.
+    """
 
     delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
 
@@ -95,19 +97,21 @@ class LeasedKeys(NodeProtocol):
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
         self._half_lag = self._lag // 2
-        self.holding: set[object] = set()  # These proposers keep records of other owners.
-        self.inquiries = 0  # So many have begun.
+        self.holding: set[object] = set()  # the read sets that hold records of other owners
+        self.inquiries = 0  # the number of inquiries that have begun (inquiry.py)
         self._proposals = shared.proposals
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no step keeps a record that it has read, which it could through several more reads (V8)."""
+        """Returns whether no proposer holds a record that it has read from other owners. Tombstones are not collected until
+        then, because a proposer can keep such a record through several more reads (V8).
+        """
         return not self.holding
 
     def ask_owners(self, key: LeasedKey, again: bool = False) -> None:
-        """Reads the key at R owners. The key is the sink.
+        """Starts a read of the key at R owners. The `key` object is the sink that gets the result.
 
-        With `again`, all owners that are up in this data centre are read, because R of them may have evicted the key (S7).
+        With `again`, it reads all owners that are up in this data centre, because R of them may have evicted the key (S7).
         """
         level = key.level
         if again:
@@ -121,10 +125,11 @@ class LeasedKeys(NodeProtocol):
         self._reads.get(key.key, level, key, SECOND_READ * again, key.bucket, key.names, ordered=False, raw=True)
 
     def _ask_for_hints(self, key: LeasedKey) -> None:
-        """Finds out whether an owner has evicted a write that another one has missed (S7).
+        """Asks the owners whether one of them has evicted a write of the key that another owner has missed, and notes that in
+        `key` (S7).
 
-        The read follows on the same links, so nothing has to wait for the answers. A miss asks nobody, unless repair has still
-        to compare the owners.
+        The read follows on the same links, so nothing has to wait for the answers. If this node lacks the key, it asks only
+        while repair has not yet compared the owners.
         """
         peers = self._peers
         slot = key.slot
@@ -145,11 +150,13 @@ class LeasedKeys(NodeProtocol):
                 peers.ask(owner, question, frame)
 
     def is_stale(self, lease: Lease) -> bool:
-        """Returns whether the lease is from other owners than the present ones, or its bucket was flushed."""
+        """Returns whether the owners of the lease's slot have changed since it was asked for, or its bucket was flushed."""
         return self._topology.changed[lease.slot] > lease.epoch or lease.row_key[:BUCKET_BYTES] not in self._live
 
     def has_regained_majority(self, lease: Lease) -> bool:
-        """Returns whether the lease lacked a majority that is back now, and may have granted the key to another node."""
+        """Returns whether a lease was taken without a majority, at a sloppy level, and a majority of the owners is up again.
+        That majority may have granted the key to another node.
+        """
         if lease.owners or lease.is_exact:
             return False
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -157,7 +164,9 @@ class LeasedKeys(NodeProtocol):
         return replicas.needed(lease.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
 
     def may_check(self, queue: KeyQueue) -> bool:
-        """Returns whether a read-only check could do: the lease's owners are enough for its level, and no step is open (R12)."""
+        """Returns whether the queue's steps may try a read-only check instead of a prepare (R12). That needs enough chosen
+        owners for the level, a slot that is not moving, no open step, and no ballot under way or required.
+        """
         lease = queue.lease
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
         if (
@@ -169,7 +178,9 @@ class LeasedKeys(NodeProtocol):
         return queue.needs != PROMISE and lease.prepare is None and not self.acceptor.is_open(lease.row_key)
 
     def is_promised(self, lease: Lease, prepare: Prepare, record: bytes) -> bool:
-        """Returns whether the grant stands for a prepare that has found this very record, and nothing open (R12)."""
+        """Returns whether the promise that came with the lease's grant can replace a round of prepares (R12). It can if it is
+        recent, the other owner had this very `record`, and no step has been open on the group since.
+        """
         # hot path
         if record[CHECKSUM] != prepare.checksum or None in lease.told or lease.is_doubted or lease.has_lapsed:
             return False
@@ -184,11 +195,15 @@ class LeasedKeys(NodeProtocol):
         return self.acceptor.is_calm(lease.row_key, prepare.ballot, prepare.settled)
 
     def share_used(self, lease: Lease) -> float:
-        """Returns the share of a request timeout that has passed since the lease was asked for, or its slot was last busy."""
+        """Returns how much of a request timeout the lease has used up, as a fraction. The time counts from the request for
+        the lease, or from the last long step in its slot.
+        """
         return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._timeout_ms
 
     def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
-        """Returns a working copy of the record for a run of the steps. `is_merged` says that other owners have added to it."""
+        """Returns a working copy of the record for a run of the steps, and notes the record and the stamp of their writes in
+        `key`. `is_merged` says that the record includes versions from other owners.
+        """
         # hot path
         wall_ms = self._now.wall_ms
         if key.row_key in self._proposals:  # V2: a transaction whose lease has ended early has proposed it.
@@ -207,13 +222,17 @@ class LeasedKeys(NodeProtocol):
         return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
     def hide_evicted(self, working_copy: WorkingCopy, slot: int) -> None:
-        """Puts a tombstone below the changes of a key that a majority lacks. It hides another owner's old copy (S7)."""
+        """Sets up the working copy of a key that a majority lacks, so that a tombstone is written below its changes. The
+        tombstone hides an old copy that another owner has not evicted (S7).
+        """
         working_copy.evicted_stamp = max(self._eviction.may_lack_upto(slot), working_copy.stamp)
         working_copy.stamp = 0
         self._clock.follow(working_copy.evicted_stamp + 2, self._now.wall_ms)
 
     def make_linearizable(self, working_copy: WorkingCopy, row_key: bytes) -> None:
-        """Prepares a working copy for linearizable steps (R7). It converts an old record, and ends what has expired."""
+        """Prepares a working copy for linearizable steps (R7). If its record is linearizable already, this converts the
+        format of release 0.4.0, and removes what has expired on all clocks.
+        """
         # hot path
         working_copy.is_linearizable = True
         if not is_linearizable(record := working_copy.written):
@@ -225,7 +244,9 @@ class LeasedKeys(NodeProtocol):
             self._shared.note_vanished(row_key, state)
 
     def _stamp(self, lease: Lease, record: bytes) -> int:
-        """Returns a stamp below the plain SETs that are under way, and above the write of a late leaseholder (R11)."""
+        """Returns the stamp for an update's writes. It lags behind the clock, so that plain SETs under way count as later,
+        but lies above the write of a leaseholder that has lost its lease (R11).
+        """
         # hot path
         now = self._clock.issue()
         if now > (latest := lease.renewed_stamp + self._half_lag):  # another node may hold the key by now
@@ -251,7 +272,9 @@ class LeasedKeys(NodeProtocol):
         return versions.merge(record, tombstone) if record else tombstone
 
     def evicted_upto(self, queue: KeyQueue) -> int:
-        """Returns the stamp up to which pending changes may have been stored, replaced and evicted since, or 0 (S7)."""
+        """Returns the stamp up to which a pending change of the queue's group may have been stored, replaced and evicted
+        since it was accepted (S7). Returns 0 if the bucket does not evict.
+        """
         if not queue.bucket.evicts:
             return 0
         old = self._clock.last - stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms)
@@ -263,16 +286,20 @@ class LeasedKeys(NodeProtocol):
         return EVICTED in (own, *lease.told)
 
     def without_remnant(self, record: bytes) -> bytes:
-        """Returns a tombstone above a record, because other owners may have evicted a later write (S7)."""
+        """Returns the record with a tombstone that deletes it. It is for a record that may be outdated, because other owners
+        may have evicted a later write (S7).
+        """
         self._dots.retire(record)  # V2: a plain SET may come before this tombstone is stored
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 
     def admits(self, key: LeasedKey, again: Callable[[], None], sink: Sink) -> bool:
-        """Returns whether a write of the key would be taken now. If not, the sink gets the reason, or `again` is called later."""
+        """Returns whether a write of the key could begin now. If not, either the sink gets the failure, or `again` is called
+        when it is time for another try.
+        """
         return self.writes.batch_for(key.slot, key.row_key, key.level, False, again, sink, 0, key.bucket) is not None
 
     def is_on_too_few(self, key: LeasedKey) -> bool:
-        """Returns whether fewer owners than a write needs may have the record that was read."""
+        """Returns whether the record that was read may be on fewer than W owners, so that it has to be written back."""
         return key.differs or self._writes_more(key.slot, key.level)
 
     def _writes_more(self, slot: int, level: Level) -> bool:

@@ -12,7 +12,11 @@ from ringwise.core.turn_clock import TurnClock
 
 
 def certain_ms(now: TurnClock, state: bytes) -> int:
-    """As `now.slowest_ms`, but of the slow clocks only those count that may have computed the expiry of this state."""
+    """Returns the wall time by which to judge the expiry of a linearizable state: a time that the members' clocks have all
+    reached.
+
+    Unlike `now.slowest_ms`, it allows for a slow clock that was set right only if that clock may have computed this expiry.
+    """
     if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
         return max(now.slowest_ms, agreed_time(expiring.others))
     if not now.slow_clocks or versions.has_no_expiry(state):
@@ -22,5 +26,7 @@ def certain_ms(now: TurnClock, state: bytes) -> int:
 
 
 def is_due(state: bytes, at_ms: int) -> bool:
-    """Whether its value or one of its fields has expired by then, and no change says so yet. Raises PageUnreadable."""
+    """Returns whether the state's value, or one of its fields, has expired by `at_ms` without a step having recorded that. It
+    may raise PageUnreadable.
+    """
     return not versions.has_no_expiry(state) and (has_expired(state, at_ms) or needs_agreement(state, at_ms))

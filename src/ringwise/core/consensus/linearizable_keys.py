@@ -37,7 +37,7 @@ About: TypeAlias = Callable[[], Collection[bytes] | None]  # as in reads/batch.p
 
 
 class Reads(Protocol):
-    """`ReadCoordinator.get`"""
+    """The signature of `ReadCoordinator.get`."""
 
     def __call__(
         self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, about: About | None, ordered: bool, /
@@ -45,7 +45,11 @@ class Reads(Protocol):
 
 
 class LinearizableKeys(NodeProtocol):
-    """The coordinators of reads, writes and steps need it, and it needs them. So the node sets `get` and `run` afterwards."""
+    """Serves plain reads and writes of linearizable keys.
+
+    The coordinators of reads, writes and steps need this object, and it needs them. So the node sets `get` and `run`
+    afterwards.
+    """
 
     get: Reads
     run: Run
@@ -55,11 +59,13 @@ class LinearizableKeys(NodeProtocol):
         self.writing: dict[bytes, _Written] = {}  # by row key: the last write of this node that has become a step (B1)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket | None) -> None:
-        """The sink hears of the new state with `stored`."""
+        """Runs a plain write of a linearizable key as an agreed step. The sink's `stored` gets the new state."""
         self.write_as(key, step_of(write), level, sink, index, bucket or self._buckets.home)
 
     def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
-        """Writes a version that some owners have as an ordinary one, unless a step has found it there (V10)."""
+        """Repeats an ordinary write as an agreed step, after some owners have stored its `version` and the key has turned out
+        to be linearizable. The step does nothing if the key has seen that version already (V10).
+        """
         write = Write(version.value, version.content_type, version.flags, version.expiry_ms)
         step = Step("put_unless_seen", (*write_arguments(write), version.actor, version.counter))
         self.write_as(key, step, SYNCED, sink, index, bucket or self._buckets.home, is_stored=True)
@@ -67,14 +73,20 @@ class LinearizableKeys(NodeProtocol):
     def write_as(
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, is_stored: bool = False
     ) -> None:
-        """Later SETs and GETs of this node do not pass it. `is_stored`: some nodes have the write, even if this is refused."""
+        """Runs `step` in the place of a plain write of a linearizable key. Later SETs and GETs of the key on this node wait
+        for it.
+
+        `is_stored` says that some nodes have the write already, so a failure is reported as an unknown outcome.
+        """
         row_key = bucket.row_key(key)
         written = self.writing[row_key] = _Written(sink, self._now, self, row_key, is_stored)
         self._shared.guarded.add(row_key)
         self.run(key, step, level if level.linearizable else SYNCED, written, index, bucket)
 
     def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket) -> None:
-        """For background work, which waits for no operation of a client."""
+        """Runs a step on a linearizable key for background work. Unlike `write_as`, it is not ordered with the SETs and GETs
+        of clients.
+        """
         self.run(key, step, SYNCED, sink, index, bucket)
 
     def end_write(self, row_key: bytes, written: _Written) -> None:
@@ -92,7 +104,9 @@ class LinearizableKeys(NodeProtocol):
         *,
         ordered: bool = True,
     ) -> None:
-        """The sink gets the latest state with `found`."""
+        """Reads a key at `linearizable`, and passes its latest state to the sink's `found`. If `ordered`, the read first
+        waits for this node's earlier write of the key.
+        """
         bucket = bucket or self._buckets.home
         read = _Read(sink, self._now, self, key, bucket, about, self._now.now_ms)
         if self.writing and ordered and (written := self.writing.get(bucket.row_key(key))) is not None:
@@ -101,7 +115,9 @@ class LinearizableKeys(NodeProtocol):
             self.get(key, SYNCED, read, index, bucket, about, ordered)
 
     def tries_again(self, slot: int, level: Level, began_ms: float, read: Work) -> bool:
-        """Whether a read has another try. An owner that it needs may still be fetching a large collection (V4)."""
+        """Schedules `read` for another try if there is time left and a majority is up, and returns whether it did. An owner
+        that the read needs may still be fetching a large collection (V4).
+        """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._timeout_ms
         if is_worth := has_time and replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
@@ -109,23 +125,27 @@ class LinearizableKeys(NodeProtocol):
         return is_worth
 
     def is_first_in_each(self, bucket: Bucket, record: bytes) -> bool:
-        """V10: whether the key is ordinary, and may have writes that only one data centre knows."""
+        """Returns whether a linearizable operation on this record needs a majority in each data centre. It does if the key is
+        still an ordinary one, and so may have writes that only one data centre knows (V10).
+        """
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
     def settle(self, row_key: bytes, sink: Sink = NULL_SINK) -> None:
-        """Converts a stored record of 0.4.0, so that its owners become equal. Repair cannot do that (V10)."""
+        """Starts an agreed step that converts a linearizable record of release 0.4.0 to the present format, so that its
+        owners become equal. Repair cannot do that (V10).
+        """
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))) is not None:
             self.run(key_of(row_key), Step(MARK), LINEARIZABLE, sink, 0, bucket)
 
 
 @dataclass(eq=False, slots=True)
 class _Written(Shown):
-    """The sink of a write."""
+    """The sink of a plain write that runs as a step. When the write ends, it starts the reads that have waited for it."""
 
     _keys: LinearizableKeys
     _row_key: bytes
     _is_stored: bool
-    reads: list[Work] = field(default_factory=list)  # that wait for it
+    reads: list[Work] = field(default_factory=list)  # the reads that wait for this write
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         self._end()
@@ -143,7 +163,9 @@ class _Written(Shown):
 
 @dataclass(eq=False, slots=True)
 class _Read(Shown):
-    """The sink of a read, and of the step that it may need. After that step, it shows whatever has expired since."""
+    """The sink of a linearizable read. If something has expired, it runs one step to record that. What expires after that
+    step is still shown.
+    """
 
     _keys: LinearizableKeys
     _key: bytes

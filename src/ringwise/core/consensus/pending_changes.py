@@ -27,8 +27,11 @@ class Unmerged(NamedTuple):
 
 
 def merge_pending(working_copies: WorkingCopies, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
-    """Merges pending changes into the working copies. S7: an absent key gets none up to the stamp `evicted_upto`. It may
-    pause."""
+    """Merges an earlier leaseholder's pending changes into the working copies, and returns those that need further work. It
+    may pause.
+
+    An absent key gets no change with a stamp up to `evicted_upto`, because it may have been stored and evicted already (S7).
+    """
     chunk = decode_chunk(changes)
     unmerged = Unmerged({}, {}, set())
     for row_key, sent in paced(zip(chunk.row_keys, chunk.records, strict=True)):
@@ -64,6 +67,7 @@ def _is_evictable(change: bytes, upto: int) -> bool:
 
 
 def _has_passed(change: bytes, record: bytes) -> bool:
+    """Returns whether the record has a value that the pending change has not seen, and does not include the change yet."""
     if deltas.is_delta(change) and versions.is_hidden(record, record):  # an earlier race has left that value
         return False
     if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:

@@ -22,6 +22,8 @@ NOTED_MAX = 10_000  # keys of a watch, whose step has to hold their groups
 
 @dataclass(eq=False, slots=True)
 class PatternWatch:
+    """The keys that match one pattern of a transaction's KEYS or SCAN, among those that other steps have used at this owner."""
+
     prefix: bytes  # of the row keys of its bucket
     matches: Matches
     heard_ms: float
@@ -35,13 +37,15 @@ class PatternWatch:
 
 
 class Phantoms:
-    """The watches at one node."""
+    """The patterns that transactions watch at this node, to learn of keys that appear during their KEYS or SCAN."""
 
     def __init__(self) -> None:
         self.watches: dict[tuple[bytes, bytes], PatternWatch] = {}  # by the decision of their step, and their pattern
 
     def begin(self, decision: bytes, pattern: bytes, prefix: bytes, in_use: Iterable[bytes], now_ms: float) -> None:
-        """`in_use`: the row keys of the open steps."""
+        """Starts to watch a pattern for the transaction with this `decision` key. The watch first notes the matching keys
+        among `in_use`, which are the row keys of the open steps.
+        """
         self.watches.setdefault((decision, pattern), PatternWatch(prefix, matcher(pattern), now_ms)).note(in_use)
 
     def note(self, row_keys: list[bytes]) -> None:
@@ -49,7 +53,9 @@ class Phantoms:
             watch.note(row_keys)
 
     def keeps_back(self, name: bytes, now_ms: float) -> bool:
-        """Whether an agreed step on this group has to wait. Only progress depends on that."""
+        """Returns whether an agreed step on this group has to wait, because a transaction that lists the keys of its bucket
+        is catching up. The wait only helps that transaction to finish, and correctness does not depend on it.
+        """
         return any(now_ms < each.exclusive_until_ms and name.startswith(each.prefix) for each in self.watches.values())
 
     def renew(self, decision: bytes, now_ms: float) -> None:
@@ -61,5 +67,5 @@ class Phantoms:
         self.watches = {name: each for name, each in self.watches.items() if name[0] != decision}
 
     def drop_silent(self, silent_ms: float) -> None:
-        """Drops the watches whose coordinators have not been heard since then."""
+        """Drops the watches whose coordinators were last heard before the time `silent_ms`."""
         self.watches = {name: each for name, each in self.watches.items() if each.heard_ms >= silent_ms}

@@ -53,7 +53,7 @@ LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
 NOT_DECIDED = "an earlier transaction on these keys waits for the owners of its decision, nothing was done; try again"
-NO_CHANGES = encode_chunk([], [], [], [])  # in the place of pending ones that are dropped
+NO_CHANGES = encode_chunk([], [], [], [])  # replaces pending changes that are dropped
 _name_of_step = attrgetter("step.name")
 
 
@@ -73,7 +73,11 @@ class Proposers:
         self.has_committed = partial(resolve, run)
 
     def start(self, queue: KeyQueue, is_read: bool, then: End, earlier: EarlierRun | None = None) -> None:
-        """Runs a proposer for the running steps. `is_read` says that the grants were a read of the key that names the lease."""
+        """Starts a proposer on a fiber for the queue's running steps, and tells `then` how it has ended.
+
+        `is_read` says that the checksums in the grants count as a read of the key that names the lease. `earlier` is a
+        finished run of the steps, which the proposer takes over.
+        """
         proposer = Proposer(self, queue, is_read)
         if earlier is not None:
             proposer.reads.adopt(*earlier)
@@ -100,7 +104,9 @@ class Proposer:
         self.reads = ReadSet(self._keys, self._shared, queue, is_read, self._promise_before_scan)
 
     def run(self) -> Ending:
-        """Runs the steps until they have their outcomes, or have to wait for the next lease."""
+        """Runs the steps, has the owners agree on their changes if necessary, and writes those. Returns how the attempt has
+        ended, which is AGAIN if the steps need a new lease.
+        """
         try:
             try:
                 self._propose()
@@ -137,7 +143,9 @@ class Proposer:
     # -- run and prepare
 
     def _run_and_prepare(self) -> Survey:
-        """Runs the steps and has their keys compared, until their outcomes rest on what a majority has."""
+        """Runs the steps and has the owners compare their keys, again and again, until the outcomes rest on what a majority
+        has. Returns the survey of the last run's keys.
+        """
         reads = self.reads
         is_just_confirmed = False
         while True:
@@ -177,6 +185,7 @@ class Proposer:
             raise self.reads.failure
 
     def _check_lease(self) -> None:
+        """Raises LeaseLost if the steps cannot go on under the present lease."""
         reads = self.reads
         queue = self._queue
         lease = self._lease
@@ -189,16 +198,17 @@ class Proposer:
             raise LeaseLost
 
     def _may_be_torn(self, survey: Survey) -> bool:
-        """Returns whether the run may have seen a plain SET of one key, and missed an earlier one of another.
-
-        It has not, if the owners have compared all its records together.
+        """Returns whether the run may have seen a plain SET of one key, and missed an earlier SET of another key. That is
+        ruled out once the owners have compared all records of the run in one prepare.
         """
         if self._agreement is None or len(survey.used) < 2 or self._queue.bucket.grouped or self.reads.pending:
             return False
         return bool(survey.uncompared) or (survey.has_changed and not survey.unread)
 
     def _note_change(self) -> None:
-        """Counts a change under a run, and makes plain SETs wait after several. Busy keys would else never pass together."""
+        """Counts that a key has changed since the owners compared it. After several changes, or when time is short, it makes
+        plain SETs of the group wait (R20). Otherwise busy keys might never all be unchanged at once.
+        """
         queue = self._queue
         now = self._shared.now
         self._changes += 1
@@ -236,7 +246,11 @@ class Proposer:
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
     def _begin_round(self, is_counted: bool) -> bool:
-        """Counts a round. Returns False if it has refused the steps that still look for keys, and the others run again."""
+        """Begins a round of reads or prepares, and returns whether it may go on.
+
+        When time is running out, it refuses the steps that still use unread keys and returns False, so that the other steps
+        run again. Raises Busy if the keys keep changing even though plain SETs wait.
+        """
         queue = self._queue
         self._rounds = self._rounds + is_counted
         if self._rounds > LOCKED_ROUNDS_MAX and self._shared.now.now_ms > self._gives_up_ms:
@@ -251,7 +265,11 @@ class Proposer:
         return False
 
     def _prepare(self, compared: list[UsedKey], writes: bool, may_check: bool = True) -> bool:
-        """Has the owners compare these keys. Returns whether a majority has just kept its promise."""
+        """Asks a majority to compare these keys, by a prepare or a read-only check, and takes over any pending changes that
+        the owners report. `writes` says that the run has changed something.
+
+        Returns True when a majority has answered, or False if time was too short to ask.
+        """
         reads = self.reads
         lease = self._lease
         if not self._begin_round(is_counted=bool(compared)):
@@ -290,9 +308,11 @@ class Proposer:
         return self._agreement
 
     def _may_check(self, used: list[UsedKey]) -> bool:
-        """Returns whether a read-only check could be enough for steps that have changed nothing.
+        """Returns whether a read-only check could replace the prepare, for steps that have used these keys and changed
+        nothing.
 
-        Only a ballot keeps a late placement (R17) from taking effect.
+        It cannot for a step that asks whether a staged copy was stored, because only a ballot keeps that copy from taking
+        effect later (R17).
         """
         reads = self.reads
         if HAS_PLACED in map(_name_of_step, self._queue.running):
@@ -305,14 +325,18 @@ class Proposer:
         )
 
     def _promise_before_scan(self) -> None:
-        """Gets a promise before a script lists keys. A late leaseholder could otherwise make a key behind the scan."""
+        """Gets a majority's promise before a script lists keys, unless there is one. A leaseholder that has lost its lease
+        could otherwise create a key that the scan has passed.
+        """
         if self._agreement is None and self._lease.is_exact:
             self._prepare([], writes=False, may_check=False)
 
     # -- what earlier leaseholders have left
 
     def _drop_if_aborted(self, pending: bytes) -> None:
-        """Drops a pending intent unless its transaction has committed (R17). Nobody waits for its coordinator."""
+        """Drops the pending changes if they are the intent of a transaction that has not committed (R17). It does not wait
+        for that transaction's coordinator. Raises Busy if the decision cannot be reached.
+        """
         if (intent := intent_in(pending)) is None:
             return
         try:
@@ -322,9 +346,11 @@ class Proposer:
             raise Busy(NOT_DECIDED, Cause.UNDECIDED) from None
 
     def _end_other_lane(self, agreement: Agreement) -> None:
-        """Turns to the other lane, to finish or drop its open step.
+        """Switches this proposer to the group's other lane of ballots, local or global, to finish or drop the step that is
+        open there.
 
-        Only a majority of that lane can do that. Without one, the steps at a sloppy level go on, and merge.
+        That needs a majority of the other lane. Without one, steps at a sloppy level go on and merge, and other steps get
+        Busy.
         """
         level = STRONG if agreement.scope == LOCAL else LOCAL_STRONG
         if agreement.is_majority_up(level.read_scope):
@@ -339,7 +365,9 @@ class Proposer:
     # -- accept
 
     def _may_go_on(self, survey: Survey) -> bool:
-        """Waits for a large copy (V11) or a backup (S8) if necessary. Returns False if it has, and the survey is old."""
+        """Returns whether the changes of the last run may be proposed now. If not, it first waits for a large copy (V11) or
+        for a backup's pause (S8), and the caller has to survey the keys again.
+        """
         reads = self.reads
         queue = self._queue
         pause = self._keys.pause
@@ -353,7 +381,7 @@ class Proposer:
             wait(partial(reads.unstaged.stage, self._lease.level))
             reads.outdate()
         elif not survey.writes or (pause.is_on and any(each.step.name == DECIDE for each in queue.running)):
-            return True  # a backup waits for the parts that wait for a decision
+            return True  # a backup waits for the participants that wait for a decision
         elif pause.is_on:
             self._let_sets_pass()
             wait(partial(pause.after_end, self, queue.slot))
@@ -364,7 +392,9 @@ class Proposer:
         return False
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
-        """Returns the changes of the last run, or None if the survey has become old meanwhile."""
+        """Collects and returns the changes of the last run. Returns None if the keys have to be surveyed again, because one
+        has changed during a pause, or the write has had to wait for admission.
+        """
         reads = self.reads
         is_agreed = self._agreement is not None
         writes = WriteSet(reads, self._keys, self._shared, self._queue)
@@ -380,7 +410,9 @@ class Proposer:
         return writes if not is_agreed or writes.is_admitted() else None
 
     def _accept(self, agreement: Agreement, writes: WriteSet) -> NodeId:
-        """Has the changes chosen. Returns an owner that has them as ordinary records already, or b""."""
+        """Asks a majority to accept the changes, and waits until they are chosen. Returns another owner that has already
+        stored them as ordinary records, or b"".
+        """
         self._shared.proposals.update(writes.proposed)
         try:
             return agreement.accept(writes.chunk, may_be_stored=bool(writes.proposed) and writes.is_alike)
@@ -395,6 +427,7 @@ class Proposer:
         return self._writes is not None and self._writes.may_take_effect
 
     def _let_go(self, is_stored: bool) -> None:
+        """Frees the keys, the lock on plain SETs and the ballot. `is_stored` says that W owners have the changes."""
         proposed = self._shared.proposals
         for row_key in self._writes.proposed if self._writes else ():
             if row_key in proposed:  # V2: another leaseholder may still store these dots
@@ -406,7 +439,7 @@ class Proposer:
         self._keys.pause.leave(self)
 
     def _end(self, failure: Failure | None, undecided: Undecided | None) -> Ending:
-        """Lets go of all that the proposer has used, and gives the steps their outcomes."""
+        """Frees what the proposer has used, gives the steps their outcomes, and returns how the attempt has ended."""
         reads = self.reads
         queue = self._queue
         writes = self._writes
@@ -427,9 +460,10 @@ class Proposer:
         return Ending(failure, writes.written if writes else b"", undecided, self._agreement is None)
 
     def _put_off(self, last: Waiting, unstaged: Unstaged) -> None:
-        """Puts off the last step until its large copy is staged (V11).
+        """Postpones the last running step, which needs a large copy that is not staged yet (V11).
 
-        Other steps go on during its first copy. For a further one, it becomes the first step of the next lease.
+        For its first copy, the step leaves the queue until that is staged, so that other steps go on. For a further copy, it
+        becomes the first step of the next lease.
         """
         queue = self._queue
         if unstaged.is_first:

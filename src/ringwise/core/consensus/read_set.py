@@ -42,7 +42,8 @@ from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 
-# Of one step, as many as a full MULTI can make, and of the steps before it in its attempt. Together they fit into a frame.
+# The limits for the changes of one step (as many as a full MULTI can make), and for those of the steps before it in its
+# attempt. Together they fit into a frame.
 CHANGES_BYTES_MAX = 48 * 1024 * 1024
 SHARED_BYTES_MAX = 4 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
@@ -51,7 +52,7 @@ LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, d
 class Survey(Struct, eq=False):
     """The keys of the last run, by what they still need."""
 
-    waits: int  # of the fiber, when it began. If that has waited since, the keys may have changed
+    waits: int  # How often the fiber had waited before the survey. If it has waited since, the keys may have changed.
     writes: bool
     is_same: bool  # this node still has the records of the run
     used: list[UsedKey]
@@ -101,7 +102,7 @@ class ReadSet(WorkingCopies):
         self._shared = shared
         self._queue = queue
         self._before_scan = before_scan
-        self._is_name_read = is_read  # the key with the name of the group, by the grants
+        self._is_name_read = is_read  # The grants count as a read of the key with the name of the group.
         self._is_name_remnant = queue.bucket.evicts and keys.has_lost_last_write(queue.lease)  # before any read repair
         self.used_keys: dict[bytes, UsedKey] = {}
         self._listed: list[bytes] | None = None
@@ -109,13 +110,13 @@ class ReadSet(WorkingCopies):
         self.is_linearizable = queue.lease.level.synced
         self._makes_linearizable = False
         self.pending = b""  # changes of an earlier leaseholder, which run in the place of the steps
-        self.late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
+        self.late: dict[bytes, bytes] = {}  # the pending changes whose keys have become linearizable (V10)
         self.ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self.is_outdated = True
         self._has_loaded = False
-        self._awaited = 0  # reads, loads or writes
+        self._awaited = 0  # the number of reads, loads and writes under way
         self._all_ended: Future | None = None
-        self.failure: Failure | None = None  # of one of these
+        self.failure: Failure | None = None  # the failure of a read, a load or a write
 
     # -- what the steps see
 
@@ -164,7 +165,9 @@ class ReadSet(WorkingCopies):
         return working_copy
 
     def _load(self, held: UsedKey) -> None:
-        """B4: the first cold key brings all that the steps name, because to wait for them one by one would be slow."""
+        """Loads a key's record from disk, and waits for it. The first load also fetches the other keys that the steps name,
+        because waiting for them one by one would be slow (B4).
+        """
         row_keys = [held.row_key]
         slot = held.slot
         queue = self._queue
@@ -188,7 +191,9 @@ class ReadSet(WorkingCopies):
             raise failure
 
     def _within_step(self, work: Work) -> None:
-        """For a wait whose failure ends all steps, and must not become the reply of one command."""
+        """Runs `work`, which may wait. If it fails, all steps are aborted, so that the failure does not become the reply of
+        one command.
+        """
         try:
             work()
         except Failure as failure:
@@ -197,7 +202,9 @@ class ReadSet(WorkingCopies):
 
     @property
     def _may_use_linearizable(self) -> bool:
-        """Pending changes need no level: they were chosen, or are now."""
+        """Returns whether this run may open linearizable keys. It may at the linearizable level, and at any level while it
+        finishes pending changes, because those are chosen already or are about to be.
+        """
         return self.is_linearizable or bool(self.pending)
 
     def keys(self) -> list[bytes]:
@@ -224,6 +231,7 @@ class ReadSet(WorkingCopies):
     # -- running
 
     def run_steps(self) -> None:
+        """Runs the steps on new working copies. If an earlier leaseholder has left changes pending, it applies those instead."""
         self._begin_run(self._shared.now.wall_ms)
         if self.pending:
             staged = self._keys.copying.local
@@ -243,12 +251,14 @@ class ReadSet(WorkingCopies):
         self.working_copies: dict[bytes, WorkingCopy] = {}
         self.outcomes: list[Outcome | Failure | None] = []  # None: the step runs again later
         self.unsure_steps: list[Waiting] = []  # they have used what is not read yet
-        self.unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
+        self.unstaged: Unstaged | None = None  # the missing copy that has stopped the last step, whose outcome is None
         # `is_confirmed`: a majority has kept its promise since this run, so no later step has come before it.
         self.is_outdated = self.is_confirmed = False
 
     def run_on_working_copies(self) -> None:
-        """B6: the steps behind a long one wait for the next lease."""
+        """Runs the queue's running steps in their order, and collects their outcomes. The steps after a long one (B6), or
+        after too many changed bytes, go back into the queue for the next lease.
+        """
         queue = self._queue
         fiber = current()
         self.outcomes = []
@@ -275,12 +285,16 @@ class ReadSet(WorkingCopies):
             self.is_outdated |= self._has_run_abandoned_step()
 
     def _has_run_abandoned_step(self) -> bool:
-        """R22: a step that has waited during its run may have read its client's next write. The next run refuses it."""
+        """Returns whether a step that has succeeded in this run has been given up by its client. If the run has waited, such
+        a step may have read that client's next write, so another run has to refuse it (R22).
+        """
         ran = zip(self._queue.running, self.outcomes, strict=False)
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
     def adopt(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
-        """Takes over the run of a short cut on this node's `record`, and the outcomes that it has left in the steps."""
+        """Takes over a run that has happened without a proposer (short_cut.py), so that the steps need not run again. That
+        run has turned this node's `record` of the key into `working_copy`, and has left the outcomes in the steps.
+        """
         self._begin_run(working_copy.now_ms)
         self.outcomes = [each.outcome for each in self._queue.running]
         self._adopt_key(key, record, working_copy)
@@ -294,7 +308,11 @@ class ReadSet(WorkingCopies):
         self.working_copies[key] = working_copy
 
     def outdate(self, runs_fewer: bool = False) -> None:
-        """`runs_fewer`: a key has changed during a pause, and could do so in each one. Few steps need no pause, or are long."""
+        """Notes that the steps have to run again. With `runs_fewer`, the second half of them goes back into the queue.
+
+        That is for a key that has changed during a pause of the run, as it could in every run. Fewer steps need no pause, or
+        count as a long step.
+        """
         self.is_outdated = True
         if runs_fewer and not self.pending:
             self._queue.keep(max(1, len(self._queue.running) // 2))
@@ -305,13 +323,19 @@ class ReadSet(WorkingCopies):
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
-        """The lease has the level of that lane now."""
+        """Forgets all keys, and notes that the next run executes no steps, but only ends the step that is open in the group's
+        other lane. The caller has given the lease the level of that lane.
+        """
         self._forget_keys()
         self.ends_other_lane = self.is_outdated = True
         self.is_linearizable = self.is_sloppy = self._makes_linearizable = False
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
-        """A step on one key needs no undo, so successive increments or pushes still become one change (B5)."""
+        """Runs one step, and returns its outcome or its failure. Returns None if the step has to run again later, at the
+        linearizable level or after a large copy.
+
+        A step on one key needs no undo, so successive increments or pushes still become one change (B5).
+        """
         # hot path
         if waiting.is_abandoned():
             return Abandoned()
@@ -344,6 +368,7 @@ class ReadSet(WorkingCopies):
         return outcome
 
     def _run_wide(self, step: WideStep) -> Outcome:
+        """Runs a step that may use several keys, and returns its reply. Undoes the step if it fails, or changes too much."""
         begin = self.savepoint()
         try:
             reply = step.run_in(self)
@@ -364,6 +389,7 @@ class ReadSet(WorkingCopies):
     # -- after a run
 
     def survey(self, is_agreed: bool) -> Survey:
+        """Returns the keys of the last run, sorted by what they still need. `is_agreed` says that a ballot is under way."""
         # hot path
         if len(self.working_copies) > PACED_AT_ONCE and not is_in_slices():
             return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
@@ -395,7 +421,9 @@ class ReadSet(WorkingCopies):
         return all(self._still_counts(held, find(held.slot, held.row_key)) for held in changed)
 
     def note_expiries(self) -> None:
-        """A GET does not wait for the steps. So it may have seen a key or a field expire, which they must not bring back."""
+        """Marks the run as outdated if its changes would bring back a key or a field that has expired since it began. A GET
+        does not wait for the steps, so it may have seen that expiry.
+        """
         if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
             self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
 
@@ -406,8 +434,11 @@ class ReadSet(WorkingCopies):
                 self.is_outdated |= revives(before, working_copy.record, then_ms, now_ms)
 
     def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
-        """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step
-        on very many keys, which would never find all of them unchanged, begins again only for those that it changes."""
+        """Returns whether the last run is still valid for a key whose record at this node is now `record`.
+
+        It is if the record is unchanged. In a step on very many keys, which would never find all of them unchanged, it also
+        is if the key was only read. A SET that the step has not seen counts as later (R11).
+        """
         working_copy = self.working_copies[held.key]
         is_only_read = working_copy.record is held.record and working_copy.evicted_stamp is None
         if is_only_read and len(self.working_copies) > PACED_AT_ONCE and record is not None:
@@ -415,7 +446,9 @@ class ReadSet(WorkingCopies):
         return is_same_record(record, held.local)
 
     def _is_to_share(self, held: UsedKey) -> bool:
-        """V3: owners that lack some patches of a large string get these first, so that the step needs only its own."""
+        """Returns whether the key is a large string that the run has changed, and whose old record has not been sent to W
+        owners yet. Owners that lack some patches get these first, so that the step's change needs only its own patch (V3).
+        """
         if held.shared is not None or type(held.record) is not LargeString:
             return False
         after = self.working_copies[held.key].record
@@ -434,6 +467,7 @@ class ReadSet(WorkingCopies):
             held.is_read = False
 
     def fetch(self, unread: list[UsedKey]) -> None:
+        """Reads these keys from their owners, or loads them from disk if they need no read, and waits for all."""
         for at, held in enumerate(unread):
             if at and not at % PACED_AT_ONCE:
                 self._shared.long_steps.pause(held.slot)
@@ -445,7 +479,9 @@ class ReadSet(WorkingCopies):
         self.wait_for_all()
 
     def _asks_all_first(self, held: UsedKey) -> bool:
-        """S7: a read of fewer owners would spread an old copy, whose successor the others have evicted."""
+        """Returns whether the first read of a key should go to all owners, as it does in a bucket that evicts while all are
+        up. A read of fewer owners could spread an old copy whose successor the others have evicted (S7).
+        """
         if not (held.bucket.evicts and self._queue.lease.is_exact and held.all_answered is None) or held.level.synced:
             return False
         topology = self._shared.topology
@@ -454,17 +490,18 @@ class ReadSet(WorkingCopies):
         return is_settled and topology.distant.isdisjoint(owners) and all(map(self._shared.peers.is_up, owners))
 
     def share(self, lone: list[UsedKey]) -> None:
+        """Sends the records of these large strings to W owners, and waits for that."""
         self._awaited += len(lone)
         for held in lone:
             self._keys.writes.confirm(held.key, held.record, held.level, Sharing(self, held), 0, held.bucket)
         self.wait_for_all()
 
     def expect(self, count: int) -> None:
-        """Notes that so many more reads, loads or writes will call `ended` or `failed`."""
+        """Notes that `count` more reads, loads or writes are under way, each of which will call `ended` or `failed`."""
         self._awaited += count
 
     def wait_for_all(self) -> None:
-        """Waits until all that is expected has ended, and raises the Failure of any of it."""
+        """Waits until all expected reads, loads and writes have ended. If one has failed, it raises that Failure."""
         if self._awaited:
             self._all_ended = Future()
             self._all_ended.get()
@@ -510,7 +547,9 @@ class ReadSet(WorkingCopies):
             self._all_ended.set()
 
     def let_go(self) -> None:
-        """The proposer and the keys refer to this object, so only the garbage collector could free them otherwise."""
+        """Unpins the used keys, and drops the references to them and to the proposer. Both refer back to this object, so
+        otherwise only the garbage collector could free them.
+        """
         self._forget_keys()
         self.failure = None
         del self._before_scan

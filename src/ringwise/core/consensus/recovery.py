@@ -29,10 +29,10 @@ from ringwise.core.peers.messages import NodeId, Settled, SettledStep, StepVote
 from ringwise.core.timers import SOON
 
 CHECKED_MAX = 400  # groups at once: about a millisecond
-BLOCKED_MAX = 200  # of these that are in use, or wait for an owner
+BLOCKED_MAX = 200  # A check stops after so many groups that are in use, or wait for an owner.
 # Shares of a request timeout, until an idle group is forgotten, and until its row drops settled changes. So most need one write.
 FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
-LOOK_SHARE = 0.1  # between two looks at the groups
+LOOK_SHARE = 0.1  # the share of a request timeout between two checks of the groups
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 
 
@@ -73,7 +73,12 @@ class Settling(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: changes that are finished later may have an old value. After a start, all that are in a row count as pending."""
+        """Returns whether all changes that this node has pending or in the rows of its votes are younger than a request
+        timeout.
+
+        Tombstones are not collected otherwise, because a change that is finished later may bring back an old value (V8).
+        Settled changes in a row count too, because a restart makes them pending again.
+        """
         acceptor = self._acceptor
         since_ms = self._now.now_ms - self._config.request_timeout_ms
         are_rows_new = next(iter(acceptor.logged_ms.values()), inf) > since_ms
@@ -101,7 +106,9 @@ class Settling(NodeProtocol):
         return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms)
 
     def _check_joint_votes(self) -> bool:
-        """Forgets those that are settled, and takes those apart whose lease has ended. Returns whether there may be more."""
+        """Forgets the joint votes that were settled long enough ago, and splits one that has been open and idle for a request
+        timeout into a vote for each group. Returns whether more work may be left.
+        """
         acceptor = self._acceptor
         now_ms = self._now.now_ms
         count = 0
@@ -116,7 +123,9 @@ class Settling(NodeProtocol):
         return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
-        """Also the rows of groups that are never idle. Returns whether there may be more."""
+        """Removes settled changes from some old rows of votes, even in groups that are never idle. Returns whether more rows
+        may be left.
+        """
         acceptor = self._acceptor
         old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
@@ -129,7 +138,9 @@ class Settling(NodeProtocol):
         return CHECKED_MAX in (len(lanes), len(joint))
 
     def _check_some(self) -> bool:
-        """Forgets some groups, finishes their steps, or tells their owners. Returns whether there may be more."""
+        """Checks the next groups in turn. It forgets a settled group, runs an empty step on an idle one that is still open,
+        or tells the other owners that its step is settled. Returns whether more groups should be checked at once.
+        """
         acceptor = self._acceptor
         blocked = 0
         notices: _Notices = defaultdict(list)
@@ -169,7 +180,9 @@ class Settling(NodeProtocol):
             self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: _Notices) -> bool:
-        """Adds a notice for each other owner of the group. Returns False if one of them is down, and then adds none."""
+        """Adds to `notices`, for each other owner of the group in this data centre, that the group's step is settled. Returns
+        False, and adds nothing, if one of those owners is down.
+        """
         self._acceptor.shrink(group)
         replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
         untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
@@ -182,7 +195,9 @@ class Settling(NodeProtocol):
         return True
 
     def _tell(self, owner: NodeId, notices: list[_Notice], job: Job) -> None:
-        """Sends an owner its notices. A group may be forgotten when the last of its owners has acknowledged."""
+        """Tells an owner that the steps in `notices` are settled, and waits for its answer. A group may be forgotten when the
+        last of its owners has acknowledged.
+        """
         if not self._send(job, owner, [each.step for each in notices], hands_over=False):
             return
         for group, step, epoch, untold in notices:
@@ -192,7 +207,7 @@ class Settling(NodeProtocol):
                 self._timer.wake()
 
     def _send(self, job: Job, owner: NodeId, steps: list[SettledStep], *, hands_over: bool) -> bool:
-        """Tells an owner of settled steps. Returns whether it has logged them."""
+        """Tells an owner that these steps are settled, and waits for its answer. Returns whether the owner has logged that."""
         question = job.ask(owner, Settled(self._peers.next_id(), steps, hands_over), StepVote)
         job.wait_until(lambda: not question.is_open, inf)
         return question.reply is not None and not question.reply.refused
@@ -200,8 +215,10 @@ class Settling(NodeProtocol):
     # -- moves
 
     def holds_up(self, peer: NodeId) -> bool:
-        """T4: whether this node must not list its keys for a peer yet, since steps from before a change of owners are open here,
-        or the peer is a new owner and has not heard of them."""
+        """Returns whether this node must not list its keys for a peer yet (T4). That holds while leases or steps from before
+        a change of owners are open here, or while the peer is a new owner that lacks this node's ballots. In the second case,
+        it starts to send them.
+        """
         acceptor = self._acceptor
         topology = self._topology
         acceptor.load()
@@ -230,14 +247,20 @@ class Settling(NodeProtocol):
         return bool(untold)
 
     def _can_end(self, group: GroupVotes) -> bool:
-        """Whether the owners that are not lost are a majority, which an open step needs to end. If not, a new owner has to copy
-        first. The first majority with that owner includes all survivors, so it finds the step."""
+        """Returns whether the group's owners that are still members form a majority, which an open step needs in order to
+        end.
+
+        If not, a new owner has to copy the slot first. The first majority with that owner includes all survivors, so it finds
+        the step.
+        """
         topology = self._topology
         replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
         return replicas.is_majority([each for each in replicas.writers if each not in topology.former])
 
     def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes], job: Job) -> None:
-        """Tells a new owner of the settled steps in these lanes, and removes each lane that it has acknowledged."""
+        """Sends a new owner the settled steps of the lanes in `ballots`, and removes each lane from `ballots` once the owner
+        has acknowledged it.
+        """
         while (steps := self._next_to_hand_over(ballots)) and self._send(job, peer, steps, hands_over=True):
             count = len(ballots)
             for step in steps:
@@ -246,7 +269,9 @@ class Settling(NodeProtocol):
                 return
 
     def _next_to_hand_over(self, ballots: dict[bytes, bytes]) -> list[SettledStep]:
-        """Returns the steps of the first lanes that have settled their ballots. Removes the lanes that are forgotten."""
+        """Returns the next batch of settled steps for a new owner. `ballots` has, by lane, the ballot that must be settled
+        first. Lanes that this node has forgotten are removed from `ballots`.
+        """
         steps = []
         for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):
             group = self._acceptor.groups.get(lane)

@@ -67,7 +67,9 @@ class Rounds(NodeProtocol):
         return topology.epoch != epoch and any(topology.changed[slot] > epoch for slot in slots)
 
     def settle(self, step: SettledStep, owners: Sequence[NodeId], at_release: bool = False) -> None:
-        """Notes that a ballot has left nothing open, and tells these owners, now or when its lease is released."""
+        """Settles a step at this node, and tells the other `owners` in this turn, or with `at_release` when its lease is
+        released.
+        """
         # hot path
         self.acceptor.settle(*step)
         if at_release:
@@ -81,7 +83,7 @@ class Round(Poll):
 
     is_won = False
     has_moved = False  # The round has ended because of a new topology.
-    has_asked_others = False  # These are owners beside its voters.
+    has_asked_others = False  # The round has turned to owners beside its voters.
     stored_at = b""  # This owner has stored the changes as ordinary records.
     _for_others: tuple[AcceptSteps, Sequence[Row]] | None = None
 
@@ -96,7 +98,8 @@ class Round(Poll):
         has_fixed_voters: bool = False,
         patience_ms: Callable[[], float] = _no_patience,
     ) -> None:
-        """`row_key` is any one of its groups. The owners of the first slot vote. `then` is called when the round has ended.
+        """Opens a round among the owners of the first of `slots`. `row_key` is the name of any group that it is about. `then`
+        is called when the round has ended.
 
         A voter counts as slow only after `patience_ms`. A round with fixed voters waits for all of them, and counts that time
         from their last sign of life.
@@ -109,10 +112,12 @@ class Round(Poll):
         self._then: Callable[[Round], None] | None = then
         self._has_fixed_voters = has_fixed_voters
         self._patience_ms = patience_ms
-        self.votes: dict[NodeId, StepVote] = {}  # This has the first one of each owner, which may be a refusal.
+        self.votes: dict[NodeId, StepVote] = {}  # the first vote of each owner, which may be a refusal
 
     def send(self, question: Question, voters: Iterable[NodeId], rows_for_others: Sequence[Row] = ()) -> None:
-        """Asks the voters. If the other owners may get only some rows of an AcceptSteps, `rows_for_others` has these."""
+        """Sends the prepare or accept to the voters. If further owners have to be asked later, and may get only some rows of
+        an AcceptSteps, `rows_for_others` has those rows.
+        """
         # hot path
         self.frame = encode(question)
         if isinstance(question, AcceptSteps):
@@ -122,7 +127,7 @@ class Round(Poll):
         self.ask(voters)
 
     def asked_beside(self, voters: Collection[NodeId]) -> set[NodeId]:
-        """Returns the other owners that may have voted."""
+        """Returns the owners that were asked in addition to `voters` and this node, and so may have voted."""
         return self.awaited.union(self.answers).difference(voters, (self._peers.me,))
 
     # -- answers

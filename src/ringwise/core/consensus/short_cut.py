@@ -19,7 +19,9 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
-    """Returns whether the running steps may have to wait. To start a fiber takes a twelfth of an INCR."""
+    """Returns whether the running steps may have to wait, and so need a fiber. Brief steps on a small record do without,
+    because starting a fiber costs a twelfth of an INCR.
+    """
     # hot path
     for each in queue.running:
         if not each.step.is_brief:
@@ -28,12 +30,16 @@ def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
 
 
 class ShortCut(NodeProtocol):
+    """Runs steps on one key directly, and hands them to a proposer if that is not enough."""
+
     def __init__(self, shared: SharedState, proposers: Proposers) -> None:
         super().__init__(shared)
         self._proposers = proposers
 
     def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber | None) -> bytes | None:
-        """Runs the steps, and returns the record after them, or None if they need a proposer. A step fails by itself."""
+        """Runs the queue's running steps on one working copy, and stores each step's outcome or failure in the step. Returns
+        the resulting record, or None if the steps need a proposer, as they do for another key of the group.
+        """
         # hot path
         record = working_copy.whole()
         for each in queue.running:
@@ -61,8 +67,9 @@ class ShortCut(NodeProtocol):
     def give_way(
         self, queue: KeyQueue, key: bytes, record: bytes, working_copy: WorkingCopy | None, is_read: bool, then: End
     ) -> None:
-        """Hands the steps to a proposer. `working_copy` is what they have made of this node's `record`, or None if they run
-        again."""
+        """Hands the running steps to a proposer. `working_copy` is their result on this node's `record` of the key, or None
+        if the proposer has to run them again.
+        """
         if working_copy is None:
             queue.widen()
         self._proposers.start(queue, is_read, then, None if working_copy is None else (key, record, working_copy))

@@ -11,7 +11,7 @@ from ringwise.core.local.long_steps import LongSteps
 
 
 class StepPause:
-    """Of the attempts on this node. Steps that only read go on."""
+    """Holds back the steps of this node that write, while a backup takes its snapshots. Steps that only read go on."""
 
     def __init__(self, long_steps: LongSteps) -> None:
         self._long_steps = long_steps
@@ -21,7 +21,7 @@ class StepPause:
         self._waiting: list[Work] = []
 
     def begin(self, then: Work) -> None:
-        """Calls `then` when the steps that are writing have ended."""
+        """Begins the pause, and calls `then` when the steps that are already writing have ended."""
         self.is_on = True
         self._when_idle.append(then)
         self._tell_if_idle()
@@ -34,12 +34,14 @@ class StepPause:
             go_on()
 
     def after_end(self, hold: object, slot: int, then: Work) -> None:
-        """For an attempt that has found the pause on. No deadline runs meanwhile (B6)."""
+        """Calls `then` when the pause has ended. Until then, the attempt `hold` does not count as writing, and the deadlines
+        of the steps in its slot stand still (B6).
+        """
         self._waiting += self._long_steps.keep_busy(slot), then
         self.leave(hold)
 
     def enter(self, hold: object) -> None:
-        """For an attempt that has seen that there is no pause."""
+        """Counts the attempt `hold` as writing, so that a pause waits for it. The caller has checked that no pause is on."""
         self._writing.add(hold)
 
     def leave(self, hold: object) -> None:

@@ -14,17 +14,21 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.peers.chunks import OFFERED, Row
 from ringwise.core.replication.large_writes import LARGE_BYTES
 
-CHANGE_BYTES_MAX = 32 * 1024  # that shares a frame with others
+CHANGE_BYTES_MAX = 32 * 1024  # the largest change that shares a frame with others
 
 
 def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
-    """This node had the record `before` when the steps ran, and has `local` by now. Raises PageUnreadable."""
+    """Returns the record to store for a step that has turned `before` into `after`. If this node's record has changed to
+    `local` meanwhile, the two are merged. It may raise PageUnreadable.
+    """
     state = after if is_same_record(local, before) else versions.merge(local, after)
     return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state, local)
 
 
 def is_same_record(record: bytes | None, other: bytes) -> bool:
-    """A record on disk counts as the same, until it is loaded."""
+    """Returns whether `record` is unchanged from `other`. None stands for a record that is not in memory, and counts as
+    unchanged.
+    """
     return record is None or record is other or (type(record) is bytes and record == other)
 
 
@@ -33,7 +37,9 @@ def exists(record: bytes, wall_ms: int) -> bool:
 
 
 def small_row(held: LeasedKey, after: bytes) -> Row | None:
-    """The change as other owners get it; None if it is large. Raises PageUnreadable."""
+    """Returns the row that carries a key's change to the other owners, or None if the change is too large to share a frame.
+    It may raise PageUnreadable.
+    """
     # hot path
     base = held.record[:CHECKSUM_BYTES]
     sent = after
@@ -45,7 +51,9 @@ def small_row(held: LeasedKey, after: bytes) -> Row | None:
 
 
 def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
-    """Returns a change of any size for owners that have `record`. It may pause, and raises PageUnreadable."""
+    """Returns the row that carries the change from `record` to `after`, of any size, to owners that have `record`. It may
+    pause, and may raise PageUnreadable.
+    """
     # hot path
     if type(after) is bytes:
         return slot, row_key, record[:CHECKSUM_BYTES], after
@@ -55,25 +63,31 @@ def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
 
 
 def encode_if_whole(record: bytes, after: bytes) -> None:
-    """A large collection keeps these bytes for its write, which cannot pause."""
+    """Encodes a large collection ahead of its write if `after` has to be sent whole. The collection caches the bytes, because
+    encoding may pause here, and the write cannot.
+    """
     if isinstance(after, IndexedCollection) and size_of_change(record, after) == size_of(after) >= LARGE_BYTES:
         after.encoded(may_pause=True)
 
 
 def first_expiry_ms(life: Lifetime) -> int:
-    """Of the key or a field. Afterwards, only a ballot rules out that a late leaseholder has extended it in time."""
+    """Returns the earliest time at which the key or one of its fields expires, or NEVER. After that time, a read needs a
+    ballot, which alone rules out that a late leaseholder has extended the expiry in time.
+    """
     return min(life.ends_ms or NEVER, life.fields_ms)
 
 
 def revives(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Whether a change that was made then brings back what a GET may have seen expire since."""
+    """Returns whether the change from `before` to `after`, made at `then_ms`, brings back a key or a field that a GET may
+    have seen expire by `now_ms`.
+    """
     if before and not exists(before, now_ms):
         return exists(before, then_ms) and exists(after, now_ms)
     return revives_field(before, after, then_ms, now_ms)
 
 
 def size_of_change(before: bytes, after: bytes) -> int:
-    """About how many bytes go to the other owners."""
+    """Returns about how many bytes the other owners must be sent to get from the record `before` to `after`."""
     if after is before:
         return 0
     changes = type(after) is not bytes and collection_sync.changes_since(before[:CHECKSUM_BYTES], after)

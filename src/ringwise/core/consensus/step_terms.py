@@ -14,16 +14,20 @@ from ringwise.core.sink import Sink
 
 
 class StepTerms(NodeProtocol):
+    """Decides the level and the deadline of a step."""
+
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
         self._linearizable = linearizable
 
     def shown(self, step: Step, sink: Sink) -> Sink:
-        """Returns a sink that gets the records of a linearizable key as a client may see them."""
+        """Returns the sink, wrapped if necessary, so that it gets the records of a linearizable key as a client may see them."""
         return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
 
     def make_linearizable(self, waiting: Waiting, bucket: Bucket, converts_keys: bool = False) -> None:
-        """Gives a step the level that it needs for a linearizable key. With `converts_keys`, it also makes its keys so."""
+        """Raises the level of a waiting step to what a linearizable key needs. With `converts_keys`, the step will also make
+        the keys that it changes linearizable.
+        """
         # hot path
         slot = bucket.slot_of(waiting.key)
         is_several = waiting.step.is_several
@@ -42,7 +46,9 @@ class StepTerms(NodeProtocol):
         return self.deadline_ms(slot, waiting) <= self._now.now_ms
 
     def deadline_ms(self, slot: int, waiting: Waiting) -> float:
-        """Returns when a step is refused. A slow node waits longer (B3), and so does a step behind a long one (B6)."""
+        """Returns the time at which a step that still waits is refused. That is later on a slow node (B3), behind a long step
+        (B6), and after a wait for another leaseholder.
+        """
         timeout_ms = self._timeout_ms
         since_ms = self._long_steps.since_ms(slot, waiting.arrived_ms)
         # The other leaseholder may have renewed its lease after this step arrived, and then stopped.

@@ -16,7 +16,7 @@ from ringwise.core.sink import NullSink
 
 
 class Group(Protocol):
-    """All keys of the steps (read_set.py)."""
+    """What a used key reports its reads and writes to: the `ReadSet` of its steps (read_set.py)."""
 
     def note_fallback(self) -> None: ...
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
@@ -27,6 +27,8 @@ class Group(Protocol):
 
 
 class UsedKey(Struct, LeasedKey, eq=False):
+    """A key that a proposer's steps have used, with what is known of its record here and at the other owners."""
+
     _group: Group
     key: bytes
     slot: int
@@ -41,7 +43,7 @@ class UsedKey(Struct, LeasedKey, eq=False):
     is_remnant: bool = False  # other owners may have evicted a later write (S7)
     is_alike: bool = True  # no read was needed
     shared: bytes | None = None  # the checksum of a record that was brought to W owners; b"" if that has failed
-    is_target: bool = False  # of an operation that may change it
+    is_target: bool = False  # an operation has opened the key to change it
     others: bytes = b""  # what other owners have added
     local: bytes = b""  # as the last run has found it
     record: bytes = b""
@@ -56,7 +58,9 @@ class UsedKey(Struct, LeasedKey, eq=False):
         return self.is_read and not self.may_be_evicted
 
     def base_of(self, after: bytes) -> bytes:
-        """Of a pending change. The patch of a large string is of use only if a majority has the state that it fits."""
+        """Returns the checksum of the record on which the pending change `after` builds. For a large string whose old record
+        a majority may lack, it returns UNKNOWN, so that the whole string is sent instead of a patch.
+        """
         checksum = self.record[CHECKSUM]
         is_lone = not (self.is_alike or (checksum and self.shared == checksum))
         return UNKNOWN if is_lone and type(after) is LargeString else checksum
@@ -97,7 +101,9 @@ Afters: TypeAlias = list[tuple[UsedKey, bytes]]  # the used keys, with the recor
 
 
 class Sharing(NullSink):
-    """Brings the record of a key to W owners. If that fails, the pending change is the whole string."""
+    """The sink of a write that brings a large string's record to W owners. If that fails, the pending change is the whole
+    string.
+    """
 
     def __init__(self, group: Group, held: UsedKey) -> None:
         self._group = group

@@ -24,13 +24,16 @@ GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
 
 
 class VoteLoader(NodeProtocol):
-    """`restore` gets a lane, its vote and the checksum of its row, and may get a later vote of that lane afterwards."""
+    """Loads this node's logged votes after a start, and calls `then` at the end.
+
+    `restore` gets each lane, its vote and the checksum of its row. It may get a later vote of the same lane afterwards.
+    """
 
     def __init__(
         self, shared: SharedState, restore: Callable[[bytes, StoredStep, bytes], None], then: Callable[[], None]
     ) -> None:
         super().__init__(shared)
-        self._slot = slot_of(STEPS)  # The rows lie there.
+        self._slot = slot_of(STEPS)  # The rows of votes lie in this slot.
         self._end = self._slot + 1 << POSITION_BITS
         self._restore = restore
         self._then = then
@@ -40,7 +43,7 @@ class VoteLoader(NodeProtocol):
         self._joint_rows: dict[bytes, bytes] = {}
 
     def load(self) -> None:
-        """Begins, or tries again after a failure."""
+        """Starts to load the votes, unless that is under way or done. After a failure, the next call tries again."""
         if not self._has_begun:
             self._has_begun = True
             self._list(self._slot << POSITION_BITS)
@@ -50,7 +53,10 @@ class VoteLoader(NodeProtocol):
             self._has_begun = False
 
     def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """After the last try, `hints_unreadable` reports the slot."""
+        """Reads the rows of the votes among the listed `names`. None means that the listing has failed, and the next `load`
+        tries again. After LOAD_TRIES_MAX tries, loading goes on without them, and the condition `hints_unreadable` reports
+        the slot.
+        """
         if names is None and self._tries < LOAD_TRIES_MAX:
             self._has_begun, self._tries = False, self._tries + (not self._store.losses.is_salvaging)
             return
@@ -58,7 +64,9 @@ class VoteLoader(NodeProtocol):
         self._read(lanes, self._end if names is None else upto)
 
     def _read(self, lanes: list[bytes], upto: int, is_fetched: bool = False) -> None:
-        """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
+        """Restores the votes of these lanes from their rows, and then lists the next rows from the position `upto`. A damaged
+        row counts as lost, as after a power cut, and the scrub reports it (S4).
+        """
         while lanes:
             row = self._store.find(self._slot, row_key := row_key_of(lanes[-1]))
             if row is None and not is_fetched:

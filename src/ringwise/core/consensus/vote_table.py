@@ -56,19 +56,19 @@ class GroupVotes(Struct, eq=False, gc=False):
     name: bytes  # its row key
     lane: bytes
     slot: int
-    scope: int  # of their levels (R10)
+    scope: int  # the scope of the steps' levels (R10)
     promised: bytes
     used_ms: float = 0.0
     asked: bytes = NO_BALLOT  # the greatest ballot of a leaseholder that has asked this owner
-    near: bytes = NO_BALLOT  # the same, of a leaseholder in this data centre
+    near: bytes = NO_BALLOT  # the greatest such ballot of a leaseholder in this data centre
     accepted: bytes = NO_BALLOT
     settled: bytes = NO_BALLOT
-    changes: bytes = b""  # a chunk, while they are pending
-    epoch: int = 0  # since which some are
-    since_ms: float = -inf  # the same by the clock
+    changes: bytes = b""  # the pending changes, as an encoded chunk
+    epoch: int = 0  # the topology epoch since which changes are pending
+    since_ms: float = -inf  # the time since which changes are pending
     settled_ms: float = -inf
-    must_tell: bool = False  # all other owners, before it is forgotten
-    is_known: bool = False  # all other owners have acknowledged that `settled` is
+    must_tell: bool = False  # all other owners must hear that it is settled before it is forgotten
+    is_known: bool = False  # all other owners have acknowledged the ballot `settled`
     row: bytes = b""  # the checksum of its row, if it has one
     row_key: bytes = b""  # of that row
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
@@ -80,7 +80,7 @@ class GroupVotes(Struct, eq=False, gc=False):
 
     @property
     def is_open(self) -> bool:
-        """Whether a leaseholder has begun a step, of whose end this owner has not heard."""
+        """Returns whether a leaseholder has begun a step in this lane, and this owner has not heard that it is settled."""
         return self.asked > self.settled
 
     @property
@@ -97,7 +97,7 @@ def other_scope(scope: int) -> int:
 
 
 def flagged_in(changes: bytes) -> Iterable[bytes]:
-    """The row keys of those with the linearizable flag."""
+    """Returns the row keys of the linearizable records in an encoded chunk of changes."""
     chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
     return compress(chunk.row_keys, map(is_linearizable, chunk.records))
 
@@ -112,29 +112,29 @@ class VoteTable(NodeProtocol):
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
         super().__init__(shared)
-        self._slot = slot_of(STEPS)  # The rows lie there.
+        self._slot = slot_of(STEPS)  # The rows of votes lie in this slot.
         self.granter = granter
         self.groups: dict[bytes, GroupVotes] = {}  # by lane
         self.joint = JointVotes(shared)
         self._joint_votes = self.joint.all  # Hot paths first test whether there are any.
-        self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
-        # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
+        self.pending: dict[bytes, GroupVotes] = {}  # the groups with pending changes, by lane
+        # The lanes whose row has changes, pending or settled, and when the row was logged. The oldest come first.
         self.logged_ms: dict[bytes, float] = {}
-        self._open: set[bytes] = set()  # the names of those with an open lane
-        # The names of the groups at which this node looks. It forgets none of them meanwhile.
+        self._open: set[bytes] = set()  # the names of the groups with an open step
+        # The names of the groups on which this node runs a read-only check. It forgets none of them meanwhile.
         self.looking: set[bytes] = set()
         # Transactions check groups since these times, the oldest first. No group that was used since is forgotten.
         self.checks: dict[object, float] = {}
         granter.open_groups = _AllNames()  # until the rows are loaded
         shared.pending_rows.begin_loading()
-        self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (recovery.py)
-        self.got_groups = Signal()  # after it had none
+        self.to_check: deque[GroupVotes] = deque()  # each group once, unless it is being checked (recovery.py)
+        self.got_groups = Signal()  # fires when the table gets a group after it had none
         self._floor = NO_BALLOT
         self._greatest = NO_BALLOT  # of all ballots that this node has seen
         self._ceiling = GroupVotes(b"", b"", 0, 0, NO_BALLOT)
-        self.voted_epoch = (
-            0  # before the start. The node may have lost that document, and must not judge by an older one
-        )
+        # The latest topology epoch in which this node voted before its start. It may have lost that topology document, and
+        # must not judge by an older one.
+        self.voted_epoch = 0
         self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
         self.load = VoteLoader(shared, self._restore_row, self._end_loading).load
         self.phantoms = Phantoms()
@@ -172,7 +172,9 @@ class VoteTable(NodeProtocol):
         return [each.slot for each in self.groups.values()] + self.pending_slots() if self.is_loaded else None
 
     def keys_in_use(self) -> list[bytes] | None:
-        """The row keys of the open steps, as far as their leaseholders have told them; None if a start has lost some."""
+        """Returns the row keys that the open steps use, as far as their leaseholders have named them. Returns None if some
+        are unknown, because the votes are being loaded, or a step is from before this node's start.
+        """
         groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]
         if not self.is_loaded or any(each.used is None for each in groups):
             return None
@@ -181,12 +183,15 @@ class VoteTable(NodeProtocol):
         return [*chain(*pending, *(row_keys for each in groups for row_keys in each.used or ()))]
 
     def settled(self, name: bytes, scope: int) -> bytes:
+        """Returns the last ballot that this node knows to be settled in the group's lane for `scope`, or NO_BALLOT."""
         if self._joint_votes and scope != LOCAL and (vote := self.joint.settled.get(name)):
             return vote.proposal.ballot
         return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
 
     def scope_at(self, slot: int, scope: int) -> int:
-        """A level is not local if all owners are in one data centre."""
+        """Returns the scope in which steps on a slot are agreed. That is `scope`, except that LOCAL becomes EVERYWHERE if all
+        owners of the slot are in this data centre.
+        """
         is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
         return EVERYWHERE if is_whole else scope
 
@@ -207,6 +212,7 @@ class VoteTable(NodeProtocol):
         self._promise(group, ballot)
 
     def _guard(self, group: GroupVotes, row_keys: Iterable[bytes]) -> None:
+        """Keeps plain SETs away from these keys while the group's linearizable step is open (R7)."""
         # hot path
         if not group.is_synced:
             group.is_synced = True
@@ -271,8 +277,9 @@ class VoteTable(NodeProtocol):
     # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
-        """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
-        ballot `settled`."""
+        """Returns whether this node could promise the ballot for a group, and would have nothing to report. That needs a
+        group without an open step or a local lane. If `settled` is given, no later ballot may have been accepted.
+        """
         # hot path
         if name in self.granter.open_groups or name + LOCAL_LANE in self.groups:
             return False
@@ -281,7 +288,9 @@ class VoteTable(NodeProtocol):
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool:
-        """It counts only `after_log`. `row_key`: of the key that the steps will use."""
+        """Promises a ballot that came with a request for a lease, and returns True, unless the group or the log needs a full
+        prepare. `row_key` names the key that the steps will use. The promise may be sent only through `after_log`.
+        """
         # hot path
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
@@ -293,7 +302,9 @@ class VoteTable(NodeProtocol):
             self._log(group)
 
     def can_promise(self, name: bytes, ballot: bytes) -> bool:
-        """No step may be open in the group."""
+        """Returns whether the ballot is above all that this node has promised for the group. The caller has checked that no
+        step is open in the group.
+        """
         # hot path
         if (local := self.groups.get(name + LOCAL_LANE)) is not None and ballot <= local.near:
             return False
@@ -302,7 +313,7 @@ class VoteTable(NodeProtocol):
         return ballot > (group.promised if (group := self.groups.get(name)) else self._floor)
 
     def has_promised(self, name: bytes, ballot: bytes) -> bool:
-        """Returns whether that is the ballot of the open step."""
+        """Returns whether the group has an open step at this node, and that step has this ballot."""
         # hot path
         if (vote := self.joint.open.get(name)) is not None:
             return vote.proposal.ballot == ballot
@@ -319,7 +330,9 @@ class VoteTable(NodeProtocol):
         scope: int = EVERYWHERE,
         is_near: bool = True,
     ) -> GroupVotes:
-        """In memory, for a group without an open step."""
+        """Promises a ballot for a step on these keys, and returns the group's votes. It does not log the group's row. The
+        caller has checked that no other step is open in the group.
+        """
         # hot path
         self._open_step(group := self._group(name, slot, scope), ballot, is_near)
         if len(self._topology.owners[slot]) > 3:  # The reason is in `StepAcceptor.vote`.
@@ -333,7 +346,9 @@ class VoteTable(NodeProtocol):
         return group
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
-        """The leaseholder has proposed nothing under a ballot that came with its grant, and never will."""
+        """Closes the open step of a ballot that was promised with a grant, because its leaseholder has proposed nothing under
+        it, and never will.
+        """
         if (group := self.votes_on(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
             self._end_step(group)
@@ -341,7 +356,9 @@ class VoteTable(NodeProtocol):
     def accept_row(
         self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
     ) -> None:
-        """The caller has seen that no greater ballot is promised."""
+        """Accepts and logs the change of one key under a ballot, with the row of its `receipt` if it has one. The caller has
+        checked that no greater ballot is promised.
+        """
         # hot path
         slot, row_key, base, record = row
         if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
@@ -357,7 +374,9 @@ class VoteTable(NodeProtocol):
     # -- the same votes on the groups of a transaction (joint_votes.py)
 
     def promise_all(self, proposal: Proposal, groups: list[BulkGroup]) -> JointVote:
-        """No other step may be open in these groups."""
+        """Promises a transaction's ballot for all these groups in one joint vote, and returns that vote. A repeated call
+        returns the same vote. The caller has checked that no other step is open in the groups.
+        """
         # hot path
         if (vote := self.joint.by_ballot.get(ballot := proposal.ballot)) is not None:
             return vote
@@ -375,7 +394,9 @@ class VoteTable(NodeProtocol):
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """A vote with more than three owners is taken apart, because they must acknowledge the end of each group's step."""
+        """Accepts and logs a transaction's intents for all these groups in one joint vote. With more than three owners, each
+        group gets its own vote instead, because the owners must acknowledge the end of each group's step.
+        """
         # hot path
         if (vote := self.promise_all(proposal, groups)).is_accepted:
             return
@@ -388,7 +409,9 @@ class VoteTable(NodeProtocol):
             self.phantoms.note(vote.row_keys())
 
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
-        """`may_lack` says that this node may not have stored the changes yet (R21)."""
+        """Settles the step of a joint vote in all its groups. `may_lack` says that this node may not have stored the changes
+        yet, so that its readers still have to allow for them (R21).
+        """
         # hot path
         pending = self._pending_groups
         ballot = vote.proposal.ballot
@@ -405,7 +428,9 @@ class VoteTable(NodeProtocol):
         self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
 
     def forget_all(self, vote: JointVote) -> None:
-        """A group that is in use keeps its ballot."""
+        """Forgets a settled joint vote. A group that is leased, or in a read-only check, keeps the ballot as a vote of its
+        own.
+        """
         # hot path
         for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.granter.names)):
             self._copy_settled(name)
@@ -413,7 +438,7 @@ class VoteTable(NodeProtocol):
         self.joint.drop(vote)
 
     def take_apart(self, vote: JointVote) -> None:
-        """Gives each group of an open vote its own copy."""
+        """Replaces an open joint vote by a separate vote with the same ballot for each of its groups."""
         proposal = vote.proposal
         ballot = vote.proposal.ballot
         self.joint.close(vote)
@@ -429,7 +454,7 @@ class VoteTable(NodeProtocol):
         self.joint.drop(vote)
 
     def _separate(self, name: bytes) -> None:
-        """Afterwards, `groups` has all that this node knows of the group."""
+        """Moves a group out of any joint vote, so that `groups` has all that this node knows of the group."""
         self._copy_settled(name)
         if (vote := self.joint.open.get(name)) is not None:
             self.take_apart(vote)
@@ -445,7 +470,9 @@ class VoteTable(NodeProtocol):
     # -- the end of a step
 
     def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
-        """A majority has the changes of this ballot as ordinary records, so all changes up to it can be dropped."""
+        """Notes that a majority has stored the changes of this ballot as ordinary records, and drops the pending changes up
+        to that ballot. Returns the group's votes.
+        """
         group = self._group(name, slot, scope)
         self._settle(group, ballot)
         return group
@@ -471,7 +498,7 @@ class VoteTable(NodeProtocol):
                 self._shared.pending_rows.settle(group.lane)
 
     def _end_step(self, group: GroupVotes) -> None:
-        """No step is open in this lane any more."""
+        """Notes that no step is open in this lane any more, and lets plain SETs reach its keys again."""
         # hot path
         other = self.groups.get(group.name if group.scope == LOCAL else group.name + LOCAL_LANE)
         if other is None or not other.is_open:
@@ -482,7 +509,7 @@ class VoteTable(NodeProtocol):
             group.guarded = None
 
     def shrink(self, group: GroupVotes) -> None:
-        """Settled changes leave the row."""
+        """Logs the group's row again if it is outdated, so that it no longer holds changes that are settled."""
         if group.is_row_old:
             self._log(group)
 
@@ -516,7 +543,7 @@ class VoteTable(NodeProtocol):
                 self.logged_ms[lane] = self._now.now_ms
 
     def log_lost_rows(self) -> None:
-        """S4: logs the votes again whose rows a damaged block may have had."""
+        """Logs again each vote whose row may have been in a damaged block of the disk (S4)."""
         for group in (self._ceiling, *self.groups.values()):
             if (group.row or group is self._ceiling) and self._is_row_lost(group.lane):
                 self._log(group)

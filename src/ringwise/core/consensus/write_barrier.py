@@ -6,9 +6,9 @@ ended, an old stamp does both. But a write may have ended out of its sight: in a
     this node, at stamp t ─ BarrierRequest ─▶ an owner: from now on, its writes in these slots get stamps above t
                           ◀─ BarrierReply ── when this node has acknowledged the earlier ones
 
-and the update gets the stamp t. The call travels beside the lease, and all steps of a turn share it.
+and the update gets the stamp t. The barrier travels beside the lease, and all steps of a turn share it.
 
-A client at `strong` gets no call, because reads could miss the SET of a silent owner until the leaseholder has written it again.
+A client at `strong` gets no barrier, because reads could miss the SET of a silent owner until the leaseholder has repeated it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ROOM = 1024  # stamps above t, for the further writes of the steps that share a 
 
 @dataclass(eq=False, slots=True)
 class WriteBarrier:
-    """The owners that the steps of one turn call."""
+    """The write barrier that the steps of one turn share, and the owners that still have to answer it."""
 
     epoch: int
     started_ms: float
@@ -38,7 +38,7 @@ class WriteBarrier:
     missing: set[NodeId] = field(default_factory=set)  # the owners that have not answered
     waiting: list[Callable[[], None]] = field(default_factory=list)
     id: int = 0
-    stamp: int = 0  # of its updates
+    stamp: int = 0  # the stamp that its updates get
     is_over: bool = False
 
 
@@ -47,11 +47,13 @@ class _Question:
     link: Link
     message: BarrierRequest
     arrived_ms: float
-    last_id: int = 0  # of the requests that it has to wait for
+    last_id: int = 0  # The answer waits for this node's requests with a smaller id.
 
 
 class WriteBarriers(NodeProtocol):
-    """Both sides of the write barriers of a node. `floors`: by slot, a stamp that the forwarded writes have to pass."""
+    """Sends the write barriers of this node, and answers those of others. `floors` has, by slot, the stamp that forwarded
+    writes have to exceed.
+    """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
         super().__init__(shared)
@@ -68,7 +70,9 @@ class WriteBarriers(NodeProtocol):
         self._turn.on(turn_end.BARRIER_REPLIES, self.answer)
 
     def join(self, slot: int, level: Level, bucket: Bucket) -> WriteBarrier | None:
-        """The call of this turn, if a step needs it. In a grouped bucket, a SET is a step itself."""
+        """Adds the slot to this turn's write barrier and returns that barrier, or returns None if a step at this level needs
+        none. A grouped bucket never does, because a SET is a step there.
+        """
         topology = self._topology
         is_needed = level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy or level.is_raised
         if bucket.grouped or not is_needed:
@@ -82,7 +86,7 @@ class WriteBarriers(NodeProtocol):
         return self.open
 
     def send(self) -> None:
-        """The open one, at the end of the turn."""
+        """Gives this turn's write barrier its stamp, and sends it to the owners. It runs at the end of the turn."""
         barrier = self.open
         assert barrier is not None
         self.open, barrier.stamp, barrier.id = None, self._clock.issue(), self._peers.next_id()
@@ -101,7 +105,11 @@ class WriteBarriers(NodeProtocol):
             self._end_if_over(barrier)
 
     def _end_if_over(self, barrier: WriteBarrier) -> float:
-        """A silent owner is not waited for. Its writes and the update then have the order of their stamps (V5)."""
+        """Ends a barrier and calls its waiters, if each owner has answered or has been silent for too long. Returns when to
+        check again, or infinity if the barrier has ended.
+
+        The writes of a silent owner and the update are ordered by their stamps (V5).
+        """
         for owner in sorted(barrier.missing):
             if self._now.now_ms < (due_ms := self._silent_ms.get(owner, barrier.started_ms) + self._hedge_ms([owner])):
                 return due_ms
@@ -120,7 +128,10 @@ class WriteBarriers(NodeProtocol):
         self._timer.wake()
 
     def _switch(self) -> float:
-        """A write counts as out of sight for as long as an old stamp would lie below it."""
+        """Turns write barriers on or off, and returns when to check again. They are on with several data centres, and while a
+        member is down. They stay on for `update_lag_ms` after that, as long as an update's stamp could lie below a write that
+        it has not seen.
+        """
         topology = self._topology
         now_ms = self._now.now_ms
         self._doubted_ms = inf if self._peers.doubtful(topology.members) else min(self._doubted_ms, now_ms)
@@ -137,13 +148,17 @@ class WriteBarriers(NodeProtocol):
         self._turn.asked |= turn_end.BARRIER_REPLIES
 
     def answer(self) -> None:
-        """At the end of a turn, when its writes have left."""
+        """Answers the barriers of other nodes that have acknowledged this node's earlier writes. It runs at the end of a
+        turn, when the turn's writes have been sent.
+        """
         self.questions = [each for each in self.questions if not self._answer(each)]
         if self.questions:
             self._turn.next |= turn_end.BARRIER_REPLIES
 
     def _answer(self, question: _Question) -> bool:
-        """Returns whether the question has ended, with an answer or because nobody waits for it any more."""
+        """Answers another node's barrier if that node has acknowledged this node's earlier writes in the barrier's slots.
+        Returns True if it has answered, or if the barrier is so old that nobody waits for it.
+        """
         question.last_id = question.last_id or self._peers.next_id()
         peer = question.link.peer
         slots = set(question.message.slots)

@@ -26,7 +26,7 @@ class WriteSet:
 
     may_take_effect = False  # So a failure leaves the outcome unknown.
     is_writing = False  # The changes are chosen, or their write has begun.
-    written = b""  # This is as in `Ending`.
+    written = b""  # This becomes `Ending.written`.
 
     def __init__(self, reads: ReadSet, keys: LeasedKeys, shared: SharedState, queue: KeyQueue) -> None:
         self._reads = reads
@@ -40,7 +40,9 @@ class WriteSet:
         self.is_alike = True  # The other owners can store the chunk at once.
 
     def gather(self, used: list[UsedKey], is_agreed: bool) -> None:
-        """Collects the changes of these keys. It may pause."""
+        """Collects the records that the last run has left for these keys. If `is_agreed`, it also encodes their changes into
+        `chunk` for the accept. It may pause.
+        """
         reads = self._reads
         rows = []
         for key in paced_if_many(used):
@@ -67,7 +69,9 @@ class WriteSet:
         return key.slot, key.row_key, base, sent
 
     def is_admitted(self) -> bool:
-        """Raises the reason why the write would be refused, which is too late after the accept. Returns False after a wait."""
+        """Returns True if the changes could be written now, or False after it has had to wait. Raises the Failure with which
+        the write would be refused, because after the accept it is too late to refuse.
+        """
         if not self._changed:
             return True
         key = self._changed[0][0]
@@ -79,7 +83,9 @@ class WriteSet:
         return is_admitted
 
     def undecided(self) -> Undecided | None:
-        """Returns the change for which an inquiry can ask, after the accept or the write has failed."""
+        """Returns the first proposed change, by which an inquiry can learn the outcome after the accept or the write has
+        failed. Returns None if these steps have proposed nothing.
+        """
         if not self.proposed:
             return None
         key, after = self._changed[0]
@@ -90,7 +96,9 @@ class WriteSet:
         self.may_take_effect = True
 
     def store_chosen(self, stored_at: NodeId) -> None:
-        """Stores changes that a majority has accepted. `stored_at` is an owner that has done so already, or b""."""
+        """Writes changes that a majority has accepted to W owners, without fallback nodes, and waits for that. `stored_at` is
+        an owner that has stored them already, or b"".
+        """
         reads = self._reads
         self.is_writing = True
         self.may_take_effect = bool(self.proposed or reads.pending)
@@ -104,7 +112,10 @@ class WriteSet:
         self.store(stored_at)
 
     def store(self, stored_at: NodeId) -> None:
-        """Brings the changes to W owners. Chosen ones stay pending until all are stored, so very many can go in several turns."""
+        """Writes the changes to W owners, and waits for that. `stored_at` is an owner that has them already, or b"".
+
+        Chosen changes stay pending until all are stored, so very many of them can be spread over several turns.
+        """
         queue = self._queue
         left = self._afters
         at_once = PACED_AT_ONCE if self.is_writing else len(left)
@@ -119,7 +130,9 @@ class WriteSet:
             stored_at = b""
 
     def _begin_writes(self, afters: Afters, stored_at: NodeId) -> bool:
-        """Begins the writes of some keys. Returns False if it has had to wait, and has stored nothing."""
+        """Begins the writes of these keys, and returns True. Returns False if it has had to wait instead, and has written
+        nothing.
+        """
         keys = self._keys
         reads = self._reads
         queue = self._queue

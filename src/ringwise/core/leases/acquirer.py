@@ -51,7 +51,7 @@ class Prepare(Struct, gc=False):
     settled: bytes  # This is the last ballot of its group that this node knew to be settled.
     is_synced: bool  # The steps are linearizable.
     receipt: bytes = b""  # The first step has a receipt with this row key. An owner that has it promises nothing (R19).
-    peer: NodeId = b""  # This and the next two are set when it is sent.
+    peer: NodeId = b""  # The owner that was asked. It is set with `ballot` and `asked_ms` when the request is sent.
     ballot: bytes = b""
     asked_ms: float = 0.0
     checksum: bytes = b""  # The promise has told this checksum of the key.
@@ -71,7 +71,7 @@ class Lease:
         "renewed_stamp", "request", "row_key", "slot", "then", "told", "tries", "was_queued",
     )  # fmt: skip
 
-    # These are set while it is acquired:
+    # `Leases.acquire` and the grants set these:
     level: Level
     epoch: int
     began_ms: float
@@ -81,8 +81,9 @@ class Lease:
     has_lapsed: bool  # This node's own grant has ended early.
     owners: Sequence[NodeId]
     asked: int  # So many of the owners were asked.
-    grant: tuple[NodeId, int, int]  # This is the last one of another owner, with the id of the request and its term.
-    told: tuple[bytes | None, ...]  # These are the checksums of the others. With None, the owners have to be read.
+    grant: tuple[NodeId, int, int]  # The last grant of another owner: that owner, the id of the request, and its term.
+    # The checksums in the grants of other owners. If one is None, the key has to be read.
+    told: tuple[bytes | None, ...]
     prepare: Prepare | None  # Once the lease is granted, the other owner has promised this ballot.
     was_queued: bool  # It has waited for another leaseholder.
     # These tell what has happened since:
@@ -95,7 +96,9 @@ class Lease:
     def __init__(
         self, leases: Leases, then: Callable[[Lease, bool], None], me: NodeId, slot: int, row_key: bytes
     ) -> None:
-        """`then` hears whether the lease was granted. If it was not, it has to be asked for again."""
+        """Creates a lease that is not held yet. After each request for the lease, `then` is told whether it was granted. If
+        it was not, the caller has to ask again.
+        """
         # hot path
         self._leases = leases
         self.then = then
@@ -103,14 +106,15 @@ class Lease:
         self.id = 0  # The granter on this node needs one.
         self.slot = slot
         self.row_key = row_key
-        self.request: _Request | None = None  # This one went to the last owner that was asked.
-        self.tries = 0  # So many have ended because of a slow owner.
+        self.request: _Request | None = None  # The request to the last owner that was asked.
+        self.tries = 0  # The number of requests that were given up because of a slow owner.
         self.is_held = False  # All its owners have granted it.
         self._when_confirmed: Callable[[], None] | None = None
 
     # -- for the granter on this node
 
     def granted(self, slot: int, row_key: bytes) -> None:
+        """Goes on to the next owner, now that the lease has reached the front of the queue at this node's own granter."""
         self.was_queued = True
         self._leases.go_on(self)
 
@@ -120,12 +124,16 @@ class Lease:
     # -- for its steps
 
     def note_arrival(self) -> None:
-        """Notes one more waiting step. An owner that was asked before may lack a write which that step has to see."""
+        """Notes that another step waits for this lease. If an owner has been asked already, its checksum may miss a write
+        that the new step has to see, so the key will be read anew.
+        """
         if None not in self.told and (self.told or (self.request is not None and self.request.id)):
             self.told += (None,)
 
     def forgo_grants(self) -> bool:
-        """Asks none of the chosen owners for a grant. Returns whether a read-only check at these would be a read."""
+        """Notes that the steps will run without asking the chosen owners for grants. Returns whether a read-only check at
+        those owners would be enough to count as a read at the lease's level.
+        """
         is_read = self.is_exact and not self.told
         self.told = (None,)
         self.request = None
@@ -133,11 +141,13 @@ class Lease:
 
     @property
     def has_no_grants(self) -> bool:
-        """Returns whether its steps run without any grant, although a majority is up."""
+        """Returns whether owners were chosen for the lease, but none was asked for a grant, as before a read-only check."""
         return bool(self.owners) and not self.asked
 
     def reuse(self, now_ms: float) -> None:
-        """Prepares a kept lease for further steps. Its grants are too old to be a read for them."""
+        """Resets a lease that was kept after its last steps, so that further steps can use it. The checksums that came with
+        the grants are discarded, because they are too old to count as a read.
+        """
         self.began_ms = now_ms
         self.told = (None,)
         self.barrier_stamp = 0
@@ -148,7 +158,10 @@ class Lease:
         self.tries = 0
 
     def compare(self, checksum: bytes | None) -> bool:
-        """Returns whether all grants have told this checksum, and notes whether an earlier write is in doubt."""
+        """Returns whether the other owners have all sent this checksum with their grants, and stores that in
+        `are_records_equal`. Sets `is_doubted` if a checksum is UNKNOWN, which means that the write of an earlier leaseholder
+        may still arrive.
+        """
         # hot path
         told = self.told
         self.are_records_equal = is_equal = told.count(checksum) == len(told) and checksum != UNKNOWN
@@ -160,7 +173,9 @@ class Lease:
         self.barrier_stamp = stamp
 
     def take_ballot(self) -> bytes:
-        """Returns the ballot that has come with the grant, or b"". The release then no longer withdraws it."""
+        """Returns the ballot that was promised with the grant, or b"" if there is none. The caller takes the ballot over, so
+        releasing the lease no longer withdraws it.
+        """
         prepare = self.prepare
         self.prepare = None
         return b"" if prepare is None else prepare.ballot
@@ -174,7 +189,11 @@ class Lease:
     # -- for the fence
 
     def note_acknowledgement(self, owner: NodeId, batch_id: int, term: int) -> None:
-        """Notes that an owner has stored a write in this term of its grants. Only the granting owner confirms the lease so."""
+        """Notes that an owner has acknowledged a write. If that owner granted the lease before the write was sent, this
+        decides `is_confirmed`: the lease has lasted if the owner's `term` is still that of the grant.
+
+        An owner raises its term whenever one of its grants to another node ends early.
+        """
         # hot path
         if self.is_confirmed is None:
             granter, request_id, granted_term = self.grant
@@ -184,10 +203,11 @@ class Lease:
                     self._end_wait()
 
     def wait_for_granter(self, then: Callable[[], None]) -> None:
-        """Calls `then` when the granting owner has acknowledged the write, or is given up."""
+        """Calls `then` when the owner that granted the lease has acknowledged the write, or `give_up_granter` is called."""
         self._when_confirmed = then
 
     def give_up_granter(self) -> None:
+        """Stops waiting for the acknowledgement of the granting owner, and counts the lease as not confirmed."""
         self.is_confirmed = False
         self._end_wait()
 
@@ -198,12 +218,12 @@ class Lease:
             then()
 
     def is_safe(self) -> bool:
-        """Returns whether it is already known that no other leaseholder has run beside the write."""
+        """Returns whether the lease is known to have lasted through the write, so that the fence need not ask any owner."""
         return (self.is_confirmed or len(self.owners) == 1) and not self.has_lapsed
 
 
 class _Request(Request):
-    """What one turn asks of one owner."""
+    """Collects the requests for leases, the releases and the settled steps that go to one owner at the end of a turn."""
 
     __slots__ = ("id", "peer", "prepares", "released", "settled", "slots", "started_ms", "withdrawn")
 
@@ -227,7 +247,9 @@ class _Request(Request):
 
 
 def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:
-    """Returns this node and the first others that are enough with it, or none."""
+    """Returns a smallest list of owners that satisfies `are_enough`, or an empty list if all of them together do not. The
+    list begins with this node, and prefers the owners that come first in `others`.
+    """
     chosen = [me]
     for owner in others:
         if not are_enough(chosen):
@@ -247,26 +269,28 @@ class Leases(NodeProtocol):
         super().__init__(shared)
         self._me = self._peers.me
         self._local = granter
-        self.open: dict[NodeId, _Request] = {}  # of this turn
-        self._wanted: dict[bytes, Lease] = {}  # These are not granted yet. The key is the row key.
-        self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
-        self._heard_ms: dict[NodeId, float] = {}  # and when: an owner that works through earlier ones is not silent
+        self.open: dict[NodeId, _Request] = {}  # the requests that this turn has not sent yet, by owner
+        self._wanted: dict[bytes, Lease] = {}  # the leases that are not granted yet, by row key
+        self._answered: dict[NodeId, int] = {}  # the id of the last request that each owner has answered
+        # When each owner last answered. An owner that works through earlier requests is not silent.
+        self._heard_ms: dict[NodeId, float] = {}
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
-        self._choices: dict[int, _Choice] = {}  # by owners and level
-        self._chosen_by: object = None  # what was known of the owners
+        self._choices: dict[int, _Choice] = {}  # the chosen owners, by set of owners and level
+        self._chosen_by: object = None  # what was known of the members when `_choices` was filled
         self._checked_ms = -1.0
         self._checked_epoch = 0
-        self._unanswered: dict[int, _Request] = {}  # by id
+        self._unanswered: dict[int, _Request] = {}  # the sent requests that have no answer yet, by id
         self._deadlines = self._timers.watch(self._unanswered, self._config.hedge_ms, self._check_owner)
         self._timer = self._timers.add(self._renew_old)
-        self.before_release: dict[bytes, Callable[[], None]] = {}  # by row key
+        self.before_release: dict[bytes, Callable[[], None]] = {}  # what to call before a lease is released, by row key
         self.without_majority = 0  # So many leases had no majority of the owners.
         self._turn.on(turn_end.LEASES, self.seal)
 
     def acquire(self, lease: Lease, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
-        """Asks a majority for the lease. `lease.then` gets the answer, now or in a later turn.
+        """Asks a majority of the owners for the lease. `lease.then` gets the answer, now or in a later turn.
 
-        With `only_chooses`, it chooses the owners, and asks none of them.
+        With `only_chooses`, it only picks the owners, asks none, and does not call `lease.then`. A `prepare` travels with the
+        request if the cluster and the level allow that.
         """
         # hot path
         topology = self._topology
@@ -293,7 +317,12 @@ class Leases(NodeProtocol):
     def voters(
         self, number: int, level: Level, avoided: Mapping[NodeId, int], unable: Container[NodeId]
     ) -> tuple[NodeId, ...]:
-        """Returns the other owners of a set with which this node reaches R and W, or raises QuorumNotReached (R17)."""
+        """Returns the other owners that a transaction should ask, so that with this node they are a majority and reach R and
+        W (R17). Raises QuorumNotReached if too few are up.
+
+        `number` is the number of the set of owners. Owners with a higher count in `avoided` come last, and those in `unable`
+        are left out.
+        """
         # hot path
         if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
             self._forget_old_choices()
@@ -319,10 +348,12 @@ class Leases(NodeProtocol):
         self._choices = {}
 
     def _best_first(self, replicas: Replicas) -> list[NodeId]:
+        """Returns the other owners that are up, in the order in which to ask them: near before distant, and slow ones last."""
         others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
         return sorted(others, key=lambda each: (self._topology.slow.get(each, 0), self._slow_ms.get(each, 0.0)))
 
     def _forget_old_choices(self) -> None:
+        """Clears the cached choices of owners if the topology, or the health of a member, has changed since they were made."""
         topology = self._topology
         now_ms = self._now.now_ms
         self._checked_ms = now_ms
@@ -334,7 +365,11 @@ class Leases(NodeProtocol):
             self._choices = {}
 
     def _choose(self, number: int, level: Level, is_lease: bool = True) -> _Choice:
-        """Chooses the owners of a set for a level. It remembers the choice, unless a majority is missing."""
+        """Chooses the owners to ask for leases at this level, among the set of owners with this `number`.
+
+        It chooses none if the level reads less than a majority, or if no majority is up. The choice is cached, except in the
+        second case.
+        """
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
         if need < replicas.needed(MAJORITY):
@@ -351,7 +386,7 @@ class Leases(NodeProtocol):
         return self._choices.setdefault(number << 20 | level.code, (sorted(chosen), is_read, is_exact, may_prepare))
 
     def go_on(self, lease: Lease) -> None:
-        """Asks the next owner."""
+        """Asks the next of the chosen owners for the lease. When all have granted it, marks it as held and calls `lease.then`."""
         # hot path
         row_key = lease.row_key
         owners = lease.owners
@@ -379,7 +414,7 @@ class Leases(NodeProtocol):
         lease.then(lease, True)
 
     def _new_request(self, owner: NodeId) -> _Request:
-        """Opens a new request to an owner. If one was open, that is full, and is sent."""
+        """Opens and returns a new request to an owner. A request that is still open for that owner is full, and is sent first."""
         if owner in self.open:
             self._send(self.open[owner])
         request = self.open[owner] = _Request(owner)
@@ -387,7 +422,9 @@ class Leases(NodeProtocol):
         return request
 
     def release(self, lease: Lease, written: bytes = b"") -> None:
-        """Releases a lease. `written` is the checksum of the record that W owners have, if this node has written one."""
+        """Releases a lease at all owners that were asked for it, and withdraws a ballot that was not used. `written` is the
+        checksum of the record that this node has written to W owners under the lease, or b"".
+        """
         # hot path
         asked = lease.asked
         lease.asked = 0
@@ -414,7 +451,7 @@ class Leases(NodeProtocol):
                 request.released[row_key] = written
 
     def tell_settled(self, step: SettledStep, owners: Sequence[NodeId]) -> None:
-        """Tells owners that a step is settled, just before the releases of this turn."""
+        """Queues a notice for the other `owners` that a step is settled. It is sent just before the releases of this turn."""
         # hot path
         for owner in owners:
             if owner != self._me:
@@ -424,7 +461,7 @@ class Leases(NodeProtocol):
                 request.settled.append(step)
 
     def renew(self, lease: Lease) -> None:
-        """Renews a lease, so that the time for which the owners keep it begins anew."""
+        """Restarts the timeout of a lease, at this node and at each owner that was asked for it."""
         lease.renewed_ms, lease.renewed_stamp = self._now.now_ms, self._clock.last
         self._local.renew(self._me, lease.row_key)
         for owner in lease.owners[: lease.asked]:
@@ -432,14 +469,16 @@ class Leases(NodeProtocol):
                 self._peers.post(link, encode(ConfirmLease(0, lease.slot, lease.row_key, b"")))
 
     def seal(self) -> None:
-        """Sends the requests of this turn."""
+        """Sends the requests and releases that this turn has collected for each owner."""
         requests = self.open
         self.open = {}
         for request in requests.values():
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        """Sends a request. A frame that cannot be sent is like one that is lost: the owner is given up as silent."""
+        """Sends an owner the settled steps, the releases and the requests for leases that were collected for it. A frame that
+        cannot be sent counts as lost, so the owner is later given up as silent.
+        """
         peers = self._peers
         link = self._peers.links.get(request.peer)
         if request.settled and link is not None and (request.released or (peers.is_up(link.peer) and link.ready())):
@@ -457,6 +496,7 @@ class Leases(NodeProtocol):
             peers.post(link, frame)
 
     def _with_ballots(self, message: AcquireLease, request: _Request) -> AcquireLease:
+        """Returns the message with the request's Paxos prepares and withdrawn ballots added. All prepares get one new ballot."""
         ballot = self._local.votes.new_ballot() if request.prepares else b""
         compared = {}
         synced = []
@@ -474,7 +514,9 @@ class Leases(NodeProtocol):
         return AcquireLease(*head, ballot, compared, request.withdrawn, synced, receipts)
 
     def receive(self, link: Link, message: Granted) -> None:
-        """Takes an owner's grants, and asks the next owner for each."""
+        """Handles an owner's answer: notes the checksum and any promise for each granted lease, and asks that lease's next
+        owner. If the owner lacked the current topology, it is sent the topology, and the leases are asked for again.
+        """
         # hot path
         self._peers.answered(link.peer, message.id)
         if message.stamp > self._clock.last:
@@ -506,7 +548,9 @@ class Leases(NodeProtocol):
             )
 
     def paused(self) -> None:
-        """Notes that the grants which this node finds after a pause have ended. Their writes would get an unknown outcome."""
+        """Marks the pending leases as lapsed that were not renewed for a request timeout, after this process was paused.
+        Their grants have expired at the owners, so a write under them would get an unknown outcome.
+        """
         for lease in self._wanted.values():
             lease.has_lapsed |= self._now.now_ms - lease.renewed_ms > self._timeout_ms
 
@@ -519,7 +563,9 @@ class Leases(NodeProtocol):
         self._begin_again([each for each in leases if change.ended or changed[each.slot] > each.epoch])
 
     def _check_owner(self, request: _Request) -> float:
-        """Gives up an owner that is silent, after twice the time with each try."""
+        """Gives up the leases of a request whose owner has been silent for too long, so that they are asked for again. The
+        allowed time doubles with each try of a lease. Returns when to check the request next, or infinity.
+        """
         now_ms = self._now.now_ms
         hedge_ms = self._hedge_ms([request.peer])
         silent_ms = self._silent_ms(request)
@@ -535,9 +581,11 @@ class Leases(NodeProtocol):
         return now_ms + min(self._timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
 
     def _renew_old(self) -> float:
-        """Renews the requests that have waited for half the time for which their first owner keeps a grant.
+        """Renews or restarts the leases that have been pending for half a request timeout, before their first grants expire.
+        Returns when to run next, or infinity.
 
-        A slow node waits longer (B3), unless another node has granted the lease.
+        A lease in the queue of an owner is asked for again. One that has lapsed, or whose owner is silent, begins anew. A
+        slow node waits longer (B3), unless another node has granted the lease already.
         """
         now_ms = self._now.now_ms
         half_ms = self._config.request_timeout_ms / 2
@@ -562,9 +610,11 @@ class Leases(NodeProtocol):
         return due_ms if self._wanted else inf
 
     def _ask_again(self, lease: Lease) -> None:
-        """Repeats the request for a grant that may have been lost. The lease keeps its other grants and its turn.
+        """Repeats the request to the owner that a lease waits for, whose grant may have been lost, and renews the earlier
+        grants. The lease keeps its position in the owner's queue.
 
-        That owner gets no renewal, because it may have a grant of this node's last run, which has to end.
+        The awaited owner gets no renewal, because it may still have a grant from before this node's restart, which has to
+        end.
         """
         lease.asked -= lease.request is not None
         self.renew(lease)
@@ -574,22 +624,24 @@ class Leases(NodeProtocol):
             self.go_on(lease)
 
     def is_queued(self, lease: Lease) -> bool:
-        """Returns whether a lease waits for another leaseholder, at an owner that answers."""
+        """Returns whether a lease that was asked for waits behind another leaseholder, rather than for an owner's answer."""
         if self._wanted.get(lease.row_key) is not lease:
             return False
         return lease.request is None or 0 < lease.request.id <= self._answered.get(lease.request.peer, 0)
 
     def withdraw(self, lease: Lease) -> None:
-        """Takes a lease out of the owners' queues, unless it is granted."""
+        """Cancels the request for a lease, and tells `lease.then` that it was not granted. Does nothing if the lease is held."""
         if self._wanted.get(lease.row_key) is lease:
             self._begin_again([lease])
 
     def _silent_ms(self, request: _Request) -> float:
+        """Returns for how long the owner of a request has sent no answer, or 0 if it has answered the request."""
         if request.id <= self._answered.get(request.peer, 0):
             return 0.0
         return self._now.now_ms - max(request.started_ms, self._heard_ms.get(request.peer, 0.0))
 
     def _begin_again(self, leases: list[Lease]) -> None:
+        """Releases these pending leases, and tells each one's `then` that it was not granted."""
         self._choices = {}
         for lease in leases:
             del self._wanted[lease.row_key]

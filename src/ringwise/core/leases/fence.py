@@ -44,11 +44,13 @@ class Fences(NodeProtocol):
         super().__init__(shared)
         self._polls = polls
         self._local = local
-        self._awaiting: dict[Lease, _Write] = {}  # The granting owner has not acknowledged these yet.
+        self._awaiting: dict[Lease, _Write] = {}  # the writes that their granting owner has not acknowledged yet
         self._deadlines = self._timers.watch(self._awaiting, self._config.hedge_ms, self._check_granter)
 
     def check(self, lease: Lease, checksum: bytes, then: Then) -> None:
-        """Checks the write with this checksum. `then` gets None if it has succeeded, now or later."""
+        """Finds out whether the lease has lasted until W owners stored the write with this checksum. `then` is called now or
+        later, with None if it has, and otherwise with the failure for the client.
+        """
         # hot path
         if lease.is_safe():
             then(None)
@@ -60,7 +62,9 @@ class Fences(NodeProtocol):
             _Question(self._polls, lease, self._local, checksum, then)
 
     def _check_granter(self, write: _Write) -> float:
-        """Asks the other owners in the place of a granting owner that is slow."""
+        """Stops waiting for the owner that granted the lease if its acknowledgement is overdue, so that the other owners are
+        asked instead. Returns when to check next, or infinity.
+        """
         if self._now.now_ms < (due_ms := write.stored_ms + self._hedge_ms(write.lease.owners)):
             return due_ms
         write.lease.give_up_granter()
@@ -72,7 +76,7 @@ class Fences(NodeProtocol):
 
 
 class _Question(Poll):
-    """Asks the owners about one write."""
+    """Asks the owners to confirm that a lease has lasted through one write."""
 
     def __init__(self, polls: Polls, lease: Lease, local: Granter, checksum: bytes, then: Then) -> None:
         super().__init__(polls, lease.slot, lease.level)

@@ -34,17 +34,19 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcquireLease, ConfirmLease, ConfirmReply, Granted, NodeId, encode
 
-IS_LINEARIZABLE = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
-EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
-IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
+# A grant has one of these in the place of a checksum.
+IS_LINEARIZABLE = b"R"  # This owner would refuse an ordinary write (V10).
+EVICTED = b"E"  # This owner has evicted the record, and another owner has missed its last write (S7).
+IN_GROUP = b"G"  # A step may be open on the group that has the name of the key (R12).
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
 # For so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent.
 SLOW_DISK_MS = 5_000
-BULK_ID = 2**63  # of the participant of a transaction: above that of any request, so that no release ends it
+# The id of a transaction's participant. It is above that of any request, so that no release ends its leases.
+BULK_ID = 2**63
 
 
 class Votes(Protocol):
-    """On the steps of groups (consensus/acceptor.py)."""
+    """What the granter needs of this node's Paxos acceptor (consensus/acceptor.py)."""
 
     def new_ballot(self) -> bytes: ...
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool: ...
@@ -53,28 +55,30 @@ class Votes(Protocol):
 
 
 class Asker(Protocol):
-    """A request of a coordinator."""
+    """A coordinator's request for leases, from this node or from another one."""
 
     peer: NodeId
     id: int
     epoch: int
 
     def granted(self, slot: int, row_key: bytes) -> None:
-        """It has waited for the key, and holds it now."""
+        """Tells the asker that it has reached the front of the key's queue, and holds the lease now."""
 
     def lapse(self) -> None:
-        """One of its grants has ended early."""
+        """Tells the asker that one of its grants has ended without a release."""
 
 
 @dataclass(eq=False, slots=True)
 class _Remote:
+    """Another node's request for leases."""
+
     granter: Granter
     link: Link
     peer: NodeId
     id: int
     epoch: int
     ballot: bytes
-    compared: dict[bytes, bytes]  # this and the next two as in `AcquireLease`
+    compared: dict[bytes, bytes]  # This and the next two fields are those of `AcquireLease`.
     synced: Container[bytes]
     receipts: dict[bytes, bytes]
 
@@ -86,7 +90,7 @@ class _Remote:
 
 
 class Granter(NodeProtocol):
-    """The keys that are leased at this owner."""
+    """Grants the leases of the keys that this node owns, and queues the coordinators that wait for them."""
 
     votes: Votes
     on_hidden_set: Callable[[int, bytes, bytes, bytes], None]  # gets slot, row key, the SET, and what has hidden it
@@ -94,9 +98,9 @@ class Granter(NodeProtocol):
     def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
         super().__init__(shared)
         self._eviction = eviction
-        self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # no other run has it
+        self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # unique to this run of the node
         self._lapsed: dict[NodeId, _Remote] = {}  # the last request of each node that has lost a grant
-        # by row key: with slot and time, the oldest first
+        # By row key, the oldest first: who holds the lease, its slot, and when it was granted or renewed.
         self._leaseholders: dict[bytes, tuple[Asker, int, float]] = {}
         self.names = self._leaseholders.keys()
         self._queues: dict[bytes, dict[NodeId, Asker]] = {}
@@ -104,43 +108,47 @@ class Granter(NodeProtocol):
         # and the checksum of that record, if it has told one.
         self._doubted: dict[bytes, tuple[float, bytes | None]] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
-        self._kept: dict[int, Callable[[], None]] = {}  # by slot
+        # by slot: what to call when the kept lease of a grouped bucket is wanted
+        self._kept: dict[int, Callable[[], None]] = {}
         # By row key, the oldest first: the last plain SET that came while it was leased, when, and who held it.
         self._sets: dict[bytes, tuple[bytes, float, Asker | None]] = {}
         self.with_sets = self._sets.keys()  # the row keys that have such a SET
         self.ended_early = 0
         self._slow_sync_ms = -inf  # when a promise has last waited long for the disk
         self._lapsing = b""  # the name whose lease is just ending early
-        self.open_groups: Container[bytes] = ()  # their names (consensus/vote_table.py)
+        self.open_groups: Container[bytes] = ()  # the names of the groups with an open step (consensus/vote_table.py)
         self._timer = self._timers.add(self._expire)
         self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
         self._turn.on(turn_end.GRANTS, self._tell_all)
 
     def leaseholder_of(self, row_key: bytes) -> NodeId:
-        """Of the key, or of its group; b"" if it is free."""
+        """Returns the node that holds the lease of the key's group at this owner, or b"" if nobody does."""
         leaseholder = self._leaseholders.get(group_row(row_key))
         return leaseholder[0].peer if leaseholder else b""
 
     def note_sets(self, row_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Remembers the records of plain SETs whose keys are leased, because the leaseholder may not have seen them (R11)."""
         for row_key, record in zip(row_keys, records, strict=True):
             if leaseholder := self._leaseholders.get(group_row(row_key)):
                 self._sets.pop(row_key, None)
                 self._sets[row_key] = record, self._now.now_ms, leaseholder[0]
 
     def note_set_elsewhere(self, row_key: bytes, record: bytes) -> None:
-        """Notes a SET that another owner has named in its vote, unless a later SET has come here."""
+        """Remembers a plain SET that another owner has reported in its vote, unless a later SET of the key is remembered."""
         if (known := self._sets.get(row_key)) is None or max_stamp(known[0]) <= max_stamp(record):
             self._sets.pop(row_key, None)
             self._sets[row_key] = record, self._now.now_ms, None
             self._timer.after(self._timeout_ms)
 
     def overlapping_set(self, row_key: bytes, since_ms: float = -inf) -> bytes:
-        """The record of such a SET, if there was one."""
+        """Returns the record of the last plain SET that arrived while the key was leased, or b"" if none has since `since_ms`."""
         record, at_ms, _ = self._sets.get(row_key, (b"", since_ms, None))
         return record if at_ms >= since_ms else b""
 
     def has_held_since_set(self, peer: NodeId, row_key: bytes) -> bool:
-        """Whether the node holds a key of `with_sets`, and got it before that SET came."""
+        """Returns whether `peer` holds the key's lease, and already held it when the remembered plain SET of the key arrived.
+        The key must be in `with_sets`.
+        """
         leaseholder = self._leaseholders.get(group_row(row_key))
         return leaseholder is not None and leaseholder[0].peer == peer and leaseholder[0] is self._sets[row_key][2]
 
@@ -148,24 +156,26 @@ class Granter(NodeProtocol):
         return name in self._leaseholders and self._leaseholders[name][0].peer != peer
 
     def after_leaseholder(self, row_key: bytes, then: Callable[[], None]) -> None:
-        """Calls `then` between the present leaseholder of the key and the next one."""
+        """Calls `then` when the present lease of the key ends, before the next leaseholder gets it."""
         self._between.setdefault(group_row(row_key), []).append(then)
         self._want(slot_of_row(row_key))
 
     def if_lease_lapses(self, row_key: bytes, then: Callable[[], None]) -> None:
-        """Calls `then` before the next leaseholder, but only if the present lease ends without a release."""
+        """Calls `then` if the present lease of the key ends without a release, before the next leaseholder gets it."""
         name = group_row(row_key)
         self.after_leaseholder(row_key, lambda: then() if name == self._lapsing else None)
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
-        """Calls `then`, now or later, when the node should not keep the lease of a grouped bucket any longer (R12)."""
+        """Calls `then` as soon as somebody else wants the lease of a grouped bucket that `peer` keeps between its steps
+        (R12). It calls at once if somebody waits already, or if `peer` does not hold the lease.
+        """
         if self.may_keep(peer, name):
             self._kept[slot] = then
         else:
             then()
 
     def may_keep(self, peer: NodeId, name: bytes) -> bool:
-        """Returns whether the node holds the key, and nobody waits for it."""
+        """Returns whether `peer` holds the lease with this name, and nobody waits for that lease to end."""
         leaseholder = self._leaseholders.get(name)
         return (
             leaseholder is not None
@@ -174,16 +184,23 @@ class Granter(NodeProtocol):
         )
 
     def _want(self, slot: int) -> None:
+        """Tells the node that keeps the lease of the grouped bucket in this slot, if any, that the lease is wanted."""
         if slot in self._kept:
             self._kept.pop(slot)()
 
     def has_older(self) -> bool:
-        """Whether a key is held under an older topology, so that a new owner must not copy it yet (T4)."""
+        """Returns whether any lease here was granted before the owners of its slot last changed. A new owner must not copy
+        keys until such leases have ended (T4).
+        """
         changed = self._topology.changed
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._leaseholders.values())
 
     def checksum(self, row_key: bytes, record: bytes | None) -> bytes | None:
-        """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
+        """Returns what a grant reports about this node's `record` of a key, which is usually the record's checksum.
+
+        It is UNKNOWN if the record may lack the last update, and None if the record is not in memory. IS_LINEARIZABLE,
+        IN_GROUP and EVICTED tell the leaseholder that an ordinary update will not do.
+        """
         if record and is_linearizable(record):
             return IS_LINEARIZABLE
         if row_key in self.open_groups:
@@ -196,7 +213,9 @@ class Granter(NodeProtocol):
         return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
     def acquire(self, asker: Asker, slot: int, row_key: bytes) -> bool:
-        """Returns whether the asker holds the key at once."""
+        """Grants the lease of a key to the asker if it is free, and returns whether it did. Otherwise the asker joins the
+        key's queue. A node's newer request replaces its own grant, and an older one is ignored.
+        """
         # hot path
         if row_key in self._leaseholders:
             leaseholder = self._leaseholders[row_key]
@@ -213,7 +232,12 @@ class Granter(NodeProtocol):
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
-        """Ends a node's lease, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b""."""
+        """Ends the lease that `peer` holds on a key, or removes `peer` from the key's queue, if the id of its request is at
+        most `upto`.
+
+        `written` is the checksum of the record that `peer` has written, or b"". If this node's record differs, later grants
+        report the key as UNKNOWN, because the write may still be on its way.
+        """
         # hot path
         leaseholder = self._leaseholders.get(row_key)
         if leaseholder is not None and leaseholder[0].peer == peer and leaseholder[0].id <= upto:
@@ -230,19 +254,20 @@ class Granter(NodeProtocol):
             del self._queues[row_key][peer]
 
     def is_free(self, name: bytes) -> bool:
-        """Whether nobody holds it, and no leaseholder that has lost it may still write."""
+        """Returns whether nobody holds the lease with this name, and no leaseholder that has lost it may still write."""
         return name not in self._leaseholders and (name not in self._doubted or self._doubted[name][1] is not None)
 
     def slots_awaiting(self, leaseholders: Container[Asker]) -> list[int]:
-        """Returns the slots in which a request waits for one of these."""
+        """Returns the sorted slots in which somebody waits for a lease that one of `leaseholders` holds."""
         awaited = [self._leaseholders[name] for name in (*self._queues, *self._between) if name in self._leaseholders]
         return sorted({slot for asker, slot, _ in awaited if asker in leaseholders})
 
     def lapse(self, asker: Asker, names: Iterable[bytes]) -> None:
+        """Takes from the asker those of the named leases that it holds, as if they had expired."""
         self._end_early([(name, held) for name in names if (held := self._leaseholders.get(name)) and held[0] is asker])
 
     def is_locked_here(self, name: bytes) -> bool:
-        """By the participant of a transaction at this node."""
+        """Returns whether this node's own participant in a transaction holds the lease with this name."""
         return (leaseholder := self._leaseholders.get(name)) is not None and (
             leaseholder[0].peer,
             leaseholder[0].id,
@@ -252,7 +277,7 @@ class Granter(NodeProtocol):
         )
 
     def lock(self, asker: Asker, groups: Iterable[messages.BulkGroup]) -> None:
-        """Leases the free ones among these groups for the participant of a transaction."""
+        """Grants a transaction's participant the leases of those groups that are free. It skips the others, and never queues."""
         # hot path
         leaseholders = self._leaseholders
         now_ms = self._now.now_ms
@@ -271,6 +296,9 @@ class Granter(NodeProtocol):
                     del leaseholders[name]
 
     def _end(self, row_key: bytes) -> None:
+        """Ends the present lease of a key, runs the callbacks that wait for that, and grants the lease to the first in its
+        queue.
+        """
         _, slot, _ = self._leaseholders.pop(row_key)
         for then in self._between.pop(row_key, ()):
             then()
@@ -281,7 +309,10 @@ class Granter(NodeProtocol):
             asker.granted(slot, row_key)
 
     def receive(self, link: Link, message: AcquireLease) -> None:
-        """The answer waits for no leaseholder, so that contention never looks like a late peer."""
+        """Handles a coordinator's releases and requests for leases, and answers with the leases that were free.
+
+        The others are granted later. The answer never waits for them, so that contention does not look like a slow peer.
+        """
         # hot path
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
@@ -319,7 +350,9 @@ class Granter(NodeProtocol):
         self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
 
     def _grant(self, asker: _Remote, grants: Granted) -> None:
-        """Adds the promises that were asked for, as far as nothing is unusual."""
+        """Sends grants to another node, with the Paxos promises that it has asked for and that this owner can give at once. A
+        promise is sent only when the log has it, and for a linearizable step when the disk has it.
+        """
         # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
         for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
@@ -354,7 +387,7 @@ class Granter(NodeProtocol):
         self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
 
     def tell(self, asker: _Remote, slot: int, row_key: bytes) -> None:
-        """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
+        """Queues a grant for another node. It is sent at the end of the turn, or once the key's record is in memory (B4)."""
         self._untold.setdefault(asker, {})[row_key] = slot
         self._turn.asked |= turn_end.GRANTS
 
@@ -373,14 +406,16 @@ class Granter(NodeProtocol):
                 self._tell_now(asker, checksums)
 
     def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
-        """Without a term if one of the grants has ended meanwhile."""
+        """Sends grants with these checksums. If one of the leases has ended meanwhile, the message has the term 0, so that no
+        acknowledgement of a write can confirm them.
+        """
         holds_all = all(
             row_key in self._leaseholders and self._leaseholders[row_key][0] is asker for row_key in checksums
         )
         self._grant(asker, Granted(asker.id, checksums, 0, self._clock.last, self.term if holds_all else 0, {}))
 
     def renew(self, peer: NodeId, row_key: bytes) -> bool:
-        """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""
+        """Restarts the timeout of the lease that `peer` holds on a key. Returns whether `peer` has held it without a break."""
         leaseholder = self._leaseholders.get(row_key)
         if leaseholder is None or leaseholder[0].peer != peer or leaseholder[0].id == BULK_ID:
             return False
@@ -389,7 +424,11 @@ class Granter(NodeProtocol):
         return not (isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id)
 
     def confirm_lease(self, peer: NodeId, question: ConfirmLease) -> bool:
-        """Whether no other update of the key can succeed without the write of this node."""
+        """Returns whether this owner can confirm that no other update of the key succeeds without seeing the write of `peer`.
+
+        It can if `peer` still holds the lease, which is then renewed. It also can if it has exactly the written record. Then
+        it ends the lease of any other leaseholder, which may have read before the write.
+        """
         if self.renew(peer, question.row_key):
             return True
         record = self._store.find(question.slot, question.row_key)
@@ -400,12 +439,14 @@ class Granter(NodeProtocol):
         return True
 
     def answer_confirmation(self, link: Link, message: ConfirmLease) -> None:
+        """Answers a request to confirm a lease. A request that names no write only renews the lease, and gets no answer."""
         if message.written:
             self._peers.post(link, encode(ConfirmReply(message.id, self.confirm_lease(link.peer, message))))
         else:
             self.renew(link.peer, message.row_key)
 
     def note_lapse(self, asker: _Remote) -> None:
+        """Notes that another node has lost a grant. It raises the term, so that no acknowledgement confirms an earlier grant."""
         self.term += 1
         last = self._lapsed.get(asker.peer)
         if last is None or last.link is not asker.link or last.id < asker.id:
@@ -417,11 +458,15 @@ class Granter(NodeProtocol):
         self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
-        """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
+        """Ends the leases that were not renewed for a request timeout, and forgets doubts and plain SETs of that age. Returns
+        when the next entry is due.
+
+        All three tables have the same timeout. So while the timer is set, a new entry is never due before it.
+        """
         late_ms = self._now.now_ms - self._timeout_ms
         if self._leaseholders:
             old = [*takewhile(lambda item: item[1][2] <= late_ms, self._leaseholders.items())]
-            # These share a lease of their own.
+            # The leases of a transaction expire together, by a timer of the transaction.
             for name in [name for name, leaseholder in old if leaseholder[0].id == BULK_ID]:
                 self._leaseholders[name] = *self._leaseholders.pop(name)[:2], self._now.now_ms
             self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
@@ -440,13 +485,19 @@ class Granter(NodeProtocol):
         return min(times_ms) + self._timeout_ms
 
     def _renewed_ms(self, name: bytes) -> float:
-        """B6: a busy slot renews a mutex, whose leaseholder may be waiting for the long step. It does not renew the lease
-        of a key, because the long step may be waiting for that."""
+        """Returns the time from which the timeout of a lease counts.
+
+        A long step in the slot renews a mutex, whose holder may be waiting for that step (B6). It does not renew the lease of
+        a key, because the long step may be waiting for that lease.
+        """
         _, slot, at_ms = self._leaseholders[name]
         is_mutex = len(name) > KEY_AT and not key_of(name)
         return self._long_steps.since_ms(slot, at_ms) if is_mutex else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
+        """Ends these leases without a release, and tells their holders. Their keys are in doubt then, because a write may
+        still come.
+        """
         for row_key, leaseholder in held:
             if self._leaseholders.get(row_key) is leaseholder:
                 self.ended_early += 1

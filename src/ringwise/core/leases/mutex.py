@@ -17,7 +17,7 @@ from ringwise.core.cluster.document import NodeId
 from ringwise.core.consistency import Level
 from ringwise.core.leases.acquirer import Lease, Leases
 
-# Gets the call that ends its mutex, and may make it more than once.
+# Starts a command. It gets the function that releases the mutex, and may call that more than once.
 Start: TypeAlias = Callable[[Callable[[], None]], None]
 
 
@@ -30,7 +30,9 @@ class Mutexes:
         self.queues: dict[bytes, _Queue] = {}
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
-        """Calls `start`, now or in a later turn."""
+        """Queues a command for the mutex of a key, and calls `start` when the command has it, now or in a later turn. `start`
+        gets the function that releases the mutex.
+        """
         name = bucket.row_key(b"", key)  # no key is empty
         if name in self.queues:
             self.queues[name].waiting.append((level, start))
@@ -47,12 +49,12 @@ class Mutexes:
             queue.begin()
 
     def is_queued(self, key: bytes, bucket: Bucket) -> bool:
-        """Returns whether the last command that has asked for it waits for another one."""
+        """Returns whether the command that has last asked for the key's mutex waits behind another command."""
         queue = self.queues.get(bucket.row_key(b"", key))
         return queue is not None and (len(queue.waiting) > 1 or self.leases.is_queued(queue.lease))
 
     def renew(self, key: bytes, bucket: Bucket) -> None:
-        """For the command that holds the mutex. Without this, it ends after a request timeout."""
+        """Extends the key's mutex for the command that holds it. Without this, the mutex expires after a request timeout."""
         self.leases.renew(self.queues[bucket.row_key(b"", key)].lease)
 
 
@@ -63,15 +65,18 @@ class _State(Enum):
 
 
 class _Queue:
+    """The commands of this node that want one mutex, in their order."""
+
     def __init__(self, mutexes: Mutexes, lease: Lease, first: tuple[Level, Start]) -> None:
         self._queues = mutexes.queues
         self._leases = mutexes.leases
         self.lease = lease
         self.waiting = deque([first])  # one for each connection at most (B2)
         self._state = _State.RELEASED
-        self._ended = 0  # commands behind which the name has still to be leased again
+        self._ended = 0  # the number of commands that have ended, and after which `begin` has not run yet
 
     def begin(self) -> None:
+        """Asks for the lease for the first command that waits, or removes the queue if it is empty."""
         assert self._state is not _State.HELD, "only its command ends a mutex"
         if self.waiting:
             self._state = _State.ACQUIRING

@@ -30,13 +30,14 @@ class Polls(NodeProtocol):
         self.topology = self._topology
         self.open: dict[Poll, Poll] = {}
         self.deadlines = self._timers.watch(self.open, self._config.hedge_ms, self._check)
-        self._unsent: defaultdict[tuple[NodeId, bool], list[Poll]] = defaultdict(
-            list
-        )  # by owner, and by whether they are synced
+        # The polls whose questions will share frames, by owner and by whether their votes are synced.
+        self._unsent: defaultdict[tuple[NodeId, bool], list[Poll]] = defaultdict(list)
         self._turn.on(turn_end.STEP_QUESTIONS, self._send)
 
     def ask(self, owner: NodeId, poll: Poll) -> bool:
-        """As `Peers.ask`."""
+        """Sends a poll's question to an owner, and returns False if it cannot be sent. A small prepare or accept waits until
+        the end of the turn, to share a frame with others.
+        """
         # hot path
         if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
             return self._peers.ask(owner, poll, poll.frame)
@@ -54,6 +55,7 @@ class Polls(NodeProtocol):
                     request.lost(owner)
 
     def _check(self, poll: Poll) -> float:
+        """Tells a poll whether it is slow or has timed out, and returns when to check it next."""
         now_ms = self._now.now_ms
         more_ms = self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
         slow_ms = poll.started_ms + self._hedge_ms(poll.awaited) + more_ms / 4
@@ -63,6 +65,8 @@ class Polls(NodeProtocol):
 
 
 class _SharedFrame(Request):
+    """One frame with the questions of several polls to the same owner."""
+
     def __init__(self, peers: Peers, polls: list[Poll]) -> None:
         self._peers = peers
         self._polls = polls
@@ -86,7 +90,10 @@ class _SharedFrame(Request):
 
 
 class Poll(Request):
-    """A subclass sets `frame`, calls `ask`, and passes each answer to `note`."""
+    """One question to the owners of a slot, which is won when a majority says yes.
+
+    A subclass sets `frame`, calls `ask`, passes each answer to `note`, and gets the result in `end`.
+    """
 
     frame = b""
     shared: PrepareStep | AcceptStep | None = None  # its question, if that may share a frame
@@ -97,7 +104,7 @@ class Poll(Request):
         topology = polls.topology
         self.replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
         self.id, self.started_ms = self._peers.next_id(), self._peers.now.now_ms
-        self.answers: dict[NodeId, bool | None] = {}  # None: there will be none
+        self.answers: dict[NodeId, bool | None] = {}  # by owner; None if the owner will not answer
         self.agreed: list[NodeId] = []
         self.awaited = {self._peers.me}
         polls.open[self] = self
@@ -111,10 +118,13 @@ class Poll(Request):
         return self in self._polls.open
 
     def close(self) -> None:
-        """Further answers are ignored."""
+        """Closes the poll without calling `end`. Further answers no longer decide anything."""
         del self._polls.open[self]
 
     def ask(self, owners: Iterable[NodeId], even_late: bool = False) -> None:
+        """Sends the question to those of the owners that were not asked yet. It skips owners that seem down, unless
+        `even_late`.
+        """
         peers = self._peers
         for owner in owners:
             is_new = not (owner in self.awaited or owner in self.answers or owner == peers.me)
@@ -128,6 +138,7 @@ class Poll(Request):
         self.note(peer, None)
 
     def note(self, owner: NodeId, answer: bool | None) -> None:
+        """Records an owner's answer, and ends the poll if that decides it. None means that the owner will not answer."""
         self.awaited.discard(owner)
         if owner not in self.answers:
             self.answers[owner] = answer
@@ -137,6 +148,7 @@ class Poll(Request):
             self._count()
 
     def _count(self, is_late: bool = False) -> None:
+        """Ends the poll if it is won or lost. Before it counts as lost, the remaining owners are asked, unless `is_late`."""
         if self not in self._polls.open:
             return
         agreed = self.agreed
@@ -149,6 +161,7 @@ class Poll(Request):
             self.end(outcome is WON)
 
     def check(self, is_slow: bool, is_late: bool) -> None:
+        """Asks all remaining owners if the poll is slow, and ends the poll if it has timed out (`is_late`)."""
         if self.is_open and is_slow and not is_late:
             self._ask_all()
         self._count(is_late)
