@@ -24,16 +24,16 @@ DELAY_MS_MIN, DELAY_MS_MAX = 5, 50  # Timers are too coarse for a shorter delay.
 
 
 class StepBatch:
-    """Its first member runs all of them."""
+    """Transactions of this node that commit together. Its first member runs all of them."""
 
     def __init__(self, kind: Hashable | None) -> None:
-        self.kind = kind  # of the steps that may join it; None: no further one
+        self.kind = kind  # the kind of the steps that may join it, or None once it is closed
         self.members: list[Any] = []
         self.size = 0
         self.began_ms = inf
         self.is_loose = False  # Its members have only come together, so none may wait for the keys of another.
         self.names: list[bytes] = []  # the row keys of the names of their groups
-        self.followers: list[Work] | None = []  # None: it has left the line
+        self.followers: list[Work] | None = []  # what resumes the batches behind it, or None once it has left
 
     def takes(self, kind: Hashable | None, size: int) -> bool:
         return kind is not None and kind == self.kind and len(self.members) < STEPS_MAX and self.size + size <= SIZE_MAX
@@ -43,7 +43,9 @@ class StepBatch:
 
 
 class StepBatches:
-    """`later` calls its argument after the present work."""
+    """Groups this node's transactions into batches, and orders the batches that write the same group. `later` calls its
+    argument after the present work.
+    """
 
     def __init__(self, later: Callable[[Work], None], timers: Timers, now: TurnClock) -> None:
         self._later = later
@@ -51,14 +53,18 @@ class StepBatches:
         self._now = now
         self._delay_ms = 0.0
         self._delays_until_ms = -inf
-        self.last: dict[bytes, StepBatch] = {}  # by name
+        self.last: dict[bytes, StepBatch] = {}  # the last batch of each group
         self._gathering: dict[Hashable, StepBatch] = {}  # by likeness
 
     def enter(
         self, member: object, size: int, kind: Hashable | None, names: list[bytes], likeness: Hashable | None = None
     ) -> StepBatch:
-        """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left.
-        The caller has to close that one. With a `likeness`, it may also join the steps that have just come with the same."""
+        """Adds a transaction to an open batch of its `kind` that writes one of the named groups, or to a new batch, and
+        returns the batch. With a `likeness`, it may also join transactions that have just arrived with the same likeness.
+
+        The first member of a batch waits here until the earlier batches on these groups have left, and then has to close its
+        batch.
+        """
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
         batch = next((each for each in ahead if each.takes(kind, size)), None)
         if not ahead and (beside := self._gathering.get(likeness)) and beside.takes(kind, size):
@@ -85,6 +91,7 @@ class StepBatches:
         return batch
 
     def leave(self, batch: StepBatch) -> None:
+        """Ends a batch, and lets the batches that wait behind it go on."""
         followers = batch.followers
         batch.followers = None
         for name in batch.names:

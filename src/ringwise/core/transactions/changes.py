@@ -59,20 +59,27 @@ def store_changes(shared: SharedState, writer: Writer, changes: Sequence[Change]
 
 
 class UsedSet:
-    """The groups of a run, by whether they need a lock. Its methods may pause, and raise PageUnreadable."""
+    """The groups that a participant's run has used, divided into those to lock and those only to check. Its methods may
+    pause, and may raise PageUnreadable.
+    """
 
     def __init__(self, copies: OwnCopies, level: Level, keys: LeasedKeys, writer: Writer) -> None:
         self._copies = copies
         self._level = level
         self._keys = keys
         self._writer = writer
-        self.to_lock: dict[bytes, Group] = {}  # The key is the name of the group.
+        self.to_lock: dict[bytes, Group] = {}  # by the name of the group
         self.to_check: list[Group] = []
         self.expiry_ms = NEVER  # This is the first expiry of what the run has found alive.
-        self._with_expired: set[bytes] = set()  # These are row keys.
+        self._with_expired: set[bytes] = set()  # the row keys of the records with something expired
 
     def gather(self, intent_row: Row, keeps_changes: bool) -> None:
-        """A key that has expired needs a ballot even if it was only read, since a late leaseholder may have extended it."""
+        """Sorts the groups of the run into `to_lock`, each with its encoded intent, and `to_check`. Without `keeps_changes`,
+        the run's changes are dropped.
+
+        A group is locked if it was changed, or has an expired key. That needs a ballot even if it was only read, because a
+        late leaseholder may have extended its time to live.
+        """
         # hot path
         copies = self._copies
         bucket = self._copies.bucket
@@ -111,7 +118,9 @@ class UsedSet:
         return intent
 
     def _has_expired(self, record: bytes) -> bool:
-        """Notes its next expiry. That of a linearizable key is a change like any other (R7)."""
+        """Returns whether the record or one of its fields had expired at the time of the run, and lowers `expiry_ms` to its
+        next expiry. A linearizable record never counts, because its expiry is a change like any other (R7).
+        """
         # hot path
         if (life := lifetime(record)) is FOR_EVER or is_linearizable(record):
             return False
@@ -122,7 +131,9 @@ class UsedSet:
         return first_ms <= wall_ms
 
     def check_fields(self, now_ms: int) -> None:
-        """A hash with an expired field does not tell its next expiry. No change may bring back what has expired since."""
+        """Raises Expired if a change would bring back a field of a hash that has expired between the run and `now_ms`. Only
+        hashes that already had an expired field are checked, because `expiry_ms` cannot know their next expiry.
+        """
         then_ms = self._copies.wall_ms
         for group in paced_if_many(self.to_lock.values()) if self._with_expired and now_ms > then_ms else ():
             for each in group.changes:

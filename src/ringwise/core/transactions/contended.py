@@ -15,7 +15,7 @@ REMEMBERED_MS, REMEMBERED_MAX = 5_000, 10_000
 
 
 class ContendedGroups:
-    """As this node has seen them."""
+    """Remembers for a few seconds the groups on which this node's transactions have had conflicts."""
 
     def __init__(self, now: TurnClock) -> None:
         self._now = now

@@ -85,15 +85,15 @@ class Lessons:
 
     locks: LockSet
     keys: dict[bytes, None] = field(default_factory=dict)  # The run is likely to use these.
-    keys_to_flag: set[bytes] = field(default_factory=set)  # These are `Terms.keys_to_flag`.
-    leaseholders: dict[NodeId, int] = field(default_factory=dict)  # So many times each has failed, as have the next.
+    keys_to_flag: set[bytes] = field(default_factory=set)  # A change makes these keys linearizable.
+    leaseholders: dict[NodeId, int] = field(default_factory=dict)  # how often each node has failed as a leaseholder
     voters: dict[NodeId, int] = field(default_factory=dict)
     lead_ms: int = 0
     needs_checksums: bool = False
 
 
 class Transactions(NodeProtocol):
-    """Those that this node coordinates."""
+    """Starts the attempts of the transactions that this node coordinates, and holds what they share."""
 
     def __init__(
         self,
@@ -116,7 +116,9 @@ class Transactions(NodeProtocol):
         self.contended = ContendedGroups(self._now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
-        """Waits until the cluster has formed, or raises a Failure."""
+        """Returns a new attempt of a transaction, at a level of at least `strong`. It first waits until the cluster has
+        formed. Raises a Failure if this node is no member, or the bucket cannot be used.
+        """
         while self._forming.holds_writes:
             wait(lambda then: self._forming.wait(then, Then(then, then), 0))
         self._topology.check_member(self._peers.me)
@@ -128,17 +130,20 @@ class Transactions(NodeProtocol):
         return Listing(self._shared, bucket, Contacts(self._shared, self.requests, self.new_name()), pattern)
 
     def new_name(self) -> bytes:
-        """It can also be the key of a decision."""
+        """Returns a unique name for an attempt or a listing. The name is also valid as the key of a decision."""
         return decision_key(self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
 
 
 class Attempt:
-    """One try, on a fiber. A failure is raised, and only `commit` can have an effect. The caller has to `end` it."""
+    """One try of a transaction at its coordinator, on a fiber. Its methods raise their failures, and only `commit` can have
+    an effect. The caller has to `end` it.
+    """
 
     own: Participant | None = None
     has_lock = False
     _placement: Placement | None = None
-    _last_word: int | None = ABORT  # This is for the participants that are left at its end. Without one, they ask.
+    # What `end` tells the remaining participants. With None, they look up the decision themselves.
+    _last_word: int | None = ABORT
 
     def __init__(
         self, shared: SharedState, transactions: Transactions, bucket: Bucket, level: Level, lessons: Lessons
@@ -156,7 +161,9 @@ class Attempt:
     # -- the run
 
     def lock(self) -> bool:
-        """Returns whether it had to wait for another transaction. It holds nothing else yet."""
+        """Locks the groups that earlier attempts have asked for (R20), and returns whether it had to wait for another
+        transaction. It must be called before the attempt holds any group.
+        """
         self.has_lock = True
         return self._transactions.locking.lock(self.name, self._bucket, self._lessons.locks)
 
@@ -173,7 +180,9 @@ class Attempt:
         return FetchedCopies(self._shared, bucket, wall_ms)
 
     def participant_at(self, leaseholder: NodeId) -> Participant | None:
-        """Returns this node's own participant, if it is that leaseholder."""
+        """Returns this node's own participant, which it creates if necessary, if `leaseholder` is this node. Otherwise it
+        returns None.
+        """
         # hot path
         if leaseholder != self._me:
             return None
@@ -190,7 +199,9 @@ class Attempt:
         return reports
 
     def _blame(self, leaseholder: NodeId, failure: Failure) -> Failure:
-        """Returns what becomes of a leaseholder's failure. Another owner may not have its trouble, so each is tried once."""
+        """Returns the failure to raise when a leaseholder has failed. If another owner may do better, the leaseholder is
+        avoided from now on, and the result is Busy, so that the transaction tries again.
+        """
         is_own_trouble = failure.code in OWNER_TROUBLE or failure.code == QuorumNotReached.code
         is_first = leaseholder != self._me and leaseholder not in self._lessons.leaseholders
         if failure.code == TooLate.code or (is_own_trouble and is_first):
@@ -204,8 +215,12 @@ class Attempt:
     # -- the commit
 
     def prepare(self, orders: Orders, written: dict[NodeId, bytes] | None, placement: Placement | None) -> Reports:
-        """Sends the last items, and returns their replies. `written` has a key for each leaseholder with changes. Without it,
-        the run is only checked."""
+        """Runs the first phase of the commit: sends the last orders, has the participants lock what was written, and then has
+        them check what was read. Returns the reports with the replies to those orders.
+
+        `written` has one changed key for each leaseholder with changes. If it is None, the run is only checked. Raises
+        Expired if a key has expired meanwhile.
+        """
         # hot path
         first = {
             leaseholder: order for leaseholder, order in orders.items() if order.items or leaseholder in (written or ())
@@ -236,12 +251,14 @@ class Attempt:
         }
         self._prepared = reports | self.ask(unchecked) if unchecked else reports
         for report in self._prepared.values():
-            if report.expiry_ms <= locked_ms:  # Another step may have found that gone, and none of the intents.
+            if report.expiry_ms <= locked_ms:  # Another step may have seen that key expired, and none of the intents.
                 raise Expired
         return reports
 
     def _awaited_leaseholders(self) -> list[NodeId]:
-        """Returns the leaseholders of the groups for whose lock others may wait (R20). The one that decides stores first."""
+        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20). One of them should
+        write the decision, because that participant stores its changes first.
+        """
         locks = self._lessons.locks
         if locks.conflicts:
             return [*self._leaseholders.by_slot.values()]
@@ -257,7 +274,9 @@ class Attempt:
         return reports
 
     def _decision_beside(self, key: bytes) -> bytes:
-        """With the owners of a written key, the decision needs no further node."""
+        """Returns a key for the decision that has the same owners as the written `key`, so that deciding needs no further
+        node. If it finds none in SLOT_TRIES tries, it returns the attempt's name.
+        """
         owner_set = self._shared.topology.owner_set
         slot_of = self._bucket.slot_of
         wanted = owner_set[slot_of(key)]
@@ -267,7 +286,11 @@ class Attempt:
         return self.name
 
     def commit(self, written: Collection[bytes]) -> None:
-        """The failure is UnknownOutcome, or else nothing was done."""
+        """Writes the decision to commit, has the participants store their changes, and ends the attempt. `written` has the
+        changed keys.
+
+        If it raises UnknownOutcome, the transaction may have committed. After any other Failure, nothing was done.
+        """
         # hot path
         changed = {leaseholder: report for leaseholder, report in self._prepared.items() if report.has_changes}
         if self.terms.prefix not in self._shared.buckets.live:
@@ -284,7 +307,11 @@ class Attempt:
             self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:
-        """Takes a participant that it has stored out of `changed`. Returns False if a placement may be on too few owners."""
+        """Gets the decision to commit chosen, or raises a Failure. A participant that writes the decision stores its changes
+        at once, and is removed from `changed`.
+
+        Returns True, or False if a large copy that the transaction has placed may be on too few owners.
+        """
         is_synced = any(each.is_synced for each in changed.values())
         decider = next((leaseholder for leaseholder, each in changed.items() if each.can_decide), None)
         self._last_word = None
@@ -305,7 +332,11 @@ class Attempt:
         return not isinstance(self._ask_all({leaseholder: Order([], [], kind)})[leaseholder], Failure)
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
-        """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
+        """Proposes the commit by an ordinary agreed step, and raises a Failure unless the decision is to commit.
+
+        If the outcome of that step, or with `is_unknown` of an earlier try, is unknown, it resolves the intent as any other
+        node would, and so learns the decision.
+        """
         run = self._transactions.routes.run
         bucket = self._bucket
         key = self._decision
@@ -328,19 +359,25 @@ class Attempt:
             raise Busy(ABORTED)
 
     def _finish(self, keys: Iterable[bytes]) -> None:
-        """Any other step on a group finishes the intent that its leaseholder has not stored, but only on a majority."""
+        """Runs an empty step on the groups of these keys, which stores the committed changes that their leaseholders have
+        not. That reaches only a majority, so it raises UnknownOutcome if the level needs more.
+        """
         if self.level.w != MAJORITY or self.level.write_scope == EACH:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         one_of_each = {self._bucket.group_of(key): key for key in keys}
         finish(self._shared, self._transactions.routes.run, self._bucket, [*one_of_each.values()])
 
     def checksum_of(self, key: bytes) -> bytes:
-        """Returns that of the record which the commit has written, if its leaseholder was asked for it. Otherwise it is empty."""
+        """Returns the checksum of the record that the commit has written for the key, or b"" if no participant has reported
+        it.
+        """
         row_key = self._bucket.row_key(key)
         return next((each.checksums[row_key] for each in self._prepared.values() if row_key in each.checksums), b"")
 
     def end(self) -> None:
-        """Its participants let go. After a commit, these are the ones without changes."""
+        """Ends the attempt: tells the remaining participants to release their groups, and releases the locks. After a commit,
+        only the participants without changes remain.
+        """
         if self.own is not None:
             self.own.end(self._last_word is not None or not self.own.has_changes, self._last_word == RELEASE)
             self._transactions.participants.forget(self.name)

@@ -20,12 +20,14 @@ from ringwise.core.operations.group import Aborted, WorkingCopies
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.transactions.orders import Conflict, Terms
 
-KEYS_AT_ONCE = 250  # So many are loaded together.
-FIRST_AT_ONCE = 8  # So many are, before anything is known of their sizes.
+KEYS_AT_ONCE = 250  # So many keys are loaded together.
+FIRST_AT_ONCE = 8  # So many are loaded first, when nothing is known of their sizes.
 
 
 class OwnCopies(WorkingCopies):
-    """These are the leaseholder's records. `repair` makes those of some keys equal at a majority, and waits for that."""
+    """The working copies of a participant, which are made from its leaseholder's own records. `repair` makes the records of
+    some keys equal at a majority, and waits for that.
+    """
 
     def __init__(
         self,
@@ -49,7 +51,9 @@ class OwnCopies(WorkingCopies):
         self._lag = stamp_at(shared.config.update_lag_ms)
 
     def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
-        """Waits for many keys together. It leaves the rest on the disk when it has loaded so many bytes."""
+        """Reads this node's records of these keys into `rows`, and waits for the disk for many of them together. It stops
+        loading after about `bytes_max` bytes.
+        """
         # hot path
         bucket = self.bucket
         find = self._shared.store.find
@@ -75,7 +79,10 @@ class OwnCopies(WorkingCopies):
             bytes_max -= self._load(some)
 
     def _load(self, keys: list[bytes]) -> int:
-        """Returns the size of their records. Only an agreed step may convert a record (R7)."""
+        """Loads the records of these keys into `rows`, and returns their size in memory. It first repairs them if the terms
+        say so, or if one has the format of release 0.4.0, which only an agreed step may convert (R7). Raises Conflict if such
+        a record remains.
+        """
         rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
         loader = self._shared.loader
         if self._repairs_all or any(map(needs_conversion, records := loader.records_of(rows))):
@@ -96,13 +103,17 @@ class OwnCopies(WorkingCopies):
         return working_copy
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """A run is never undone in part, so only a pending sum needs a check."""
+        """Returns the working copy of a key. It keeps no savepoint, because a participant's run is never undone in part. Only
+        a copy with pending increments goes through the checks of the base class.
+        """
         # hot path
         working_copy = self.open(key, changes)
         return working_copy if working_copy.sum is None else super().working_copy(key, changes)
 
     def _new_working_copy(self, key: bytes) -> WorkingCopy:
-        """R11: a plain SET that is under way counts as later, so the stamp lags behind the clock."""
+        """Returns a new working copy of the key, whose record it loads if necessary. Unless the key is linearizable, the
+        stamp of its writes lags behind the clock, so that a plain SET under way counts as later (R11).
+        """
         # hot path
         if key not in self.rows:
             try:
@@ -125,7 +136,9 @@ class OwnCopies(WorkingCopies):
 
 
 class FetchedCopies(WorkingCopies):
-    """These spare the coordinator a round trip for each command. Their changes only give replies, and are never stored."""
+    """The coordinator's working copies of records that it has fetched from leaseholders, which save a round trip for each
+    command. Their changes only produce replies, and are never stored.
+    """
 
     def __init__(self, shared: SharedState, bucket: Bucket, wall_ms: int) -> None:
         super().__init__(bucket, wall_ms, wall_ms)

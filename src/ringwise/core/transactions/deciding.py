@@ -22,7 +22,9 @@ from ringwise.core.transactions.voting import MS_A_KEY, Frame, ParticipantVoting
 
 
 def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
-    """Returns whether this node is a majority with any other owner of the slot."""
+    """Returns whether this node can write a decision in this slot in one round trip. For that, it must be a majority together
+    with any one other owner, at a level that is not tied to data centres.
+    """
     topology = tools.shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], voting.level.read_scope)
     is_plain = len(replicas.owners) <= 3 and not (replicas.special or replicas.removed)
@@ -30,7 +32,9 @@ def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
 
 
 class Decision:
-    """Its `group` has to be the first one of the participant."""
+    """The decision to commit, as a participant writes it together with its own changes. Its `group` has to be the first group
+    that the participant locks.
+    """
 
     def __init__(self, tools: Tools, voting: ParticipantVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:
         shared = tools.shared
@@ -50,7 +54,9 @@ class Decision:
         self._others: list[NodeId] = []  # These owners were asked beside the voter.
 
     def commit(self) -> None:
-        """Waits until the commit is chosen. After a Failure, its outcome is unknown."""
+        """Has this node and its voter accept the decision to commit, and waits until it is chosen. If it raises a Failure,
+        the outcome is unknown.
+        """
         acceptor = self._tools.keys.acceptor
         change = self._change
         frame = self._voting.frames[0]
@@ -72,7 +78,8 @@ class Decision:
                 each.stored_at = round_.stored_at
 
     def _ask_to_accept(self, frame: Frame, along: list[Change]) -> Round:
-        """Asks the voter to accept the decision, and returns the round when it has ended.
+        """Asks the voter to accept the decision and to store the changes `along` with it. Returns the round when it has
+        ended.
 
         If the voter is slow, the third owner is asked. It gets only the decision, since it may not own the other keys.
         """
@@ -96,19 +103,25 @@ class Decision:
         return round_
 
     def _along(self, frame: Frame) -> list[Change]:
-        """Returns the decision, and the changes that may go with it."""
+        """Returns the changes to send with the accept: first the decision, and then the frame's other changes if the frame is
+        small and has one voter.
+        """
         changes = [each for group in frame.groups for each in group.changes if each.row[2] != OFFERED]
         is_small = frame.size <= self._tools.shared.config.frame_bytes_max and len(frame.voters) == 1
         return changes[: KEYS_AT_ONCE if is_small else 1]
 
     def tell_others(self) -> None:
-        """The decision is stored."""
+        """Tells the owners that were asked beside the voter that the decision's step is settled. Call it once the decision is
+        stored.
+        """
         if self._others:
             step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].lease.ballot)
             self._tools.keys.leases.tell_settled(step, self._others)
 
     def hand_over(self) -> None:
-        """Lets go of the key, so that an ordinary step can write the decision or find it."""
+        """Releases the key of the decision, so that an ordinary step can write the decision, or find the one that was
+        proposed.
+        """
         self._voting.let_go(self._voting.frames[0], [self._change.row_key], is_settled=not self.group.changes)
         if self.group.changes:
             self._tools.shared.dots.retire(self.group.changes.pop().after)

@@ -18,7 +18,9 @@ KEYS_SEEN_MAX = 64
 
 
 class Leaseholders:
-    """Those of one attempt. `named` are keys that it is likely to use."""
+    """Chooses the leaseholder of each key for one attempt of a transaction. `named` has the keys that the attempt is likely
+    to use.
+    """
 
     def __init__(
         self, shared: SharedState, bucket: Bucket, level: Level, avoided: dict[NodeId, int], named: Iterable[bytes]
@@ -44,8 +46,12 @@ class Leaseholders:
         return leaseholder
 
     def _choose(self, slot: int) -> NodeId:
-        """With key events it is the first owner (R13). Only a leaseholder in this data centre has a majority of its voters here,
-        which the steps at local levels meet (R12)."""
+        """Returns the owner that will be the leaseholder of a slot. It prefers this node, then a near and healthy owner that
+        is chosen already, and then one that owns many of the named keys. Raises QuorumNotReached if no owner is up.
+
+        With key events, it is the first healthy owner (R13). A level that needs each data centre gets an owner in this one,
+        whose voters then include a local majority, which the steps at local levels meet (R12).
+        """
         topology = self._topology
         me = self._peers.me
         avoided = self._avoided
@@ -70,7 +76,7 @@ class Leaseholders:
         return owner in self._topology.distant, self._avoided.get(owner, 0), slowness
 
     def _shares(self) -> Counter[NodeId]:
-        """Counts for each node the named keys that it owns, and that no leaseholder owns so far."""
+        """Returns for each node how many of the named keys it owns, among the keys that no chosen leaseholder owns."""
         return Counter(chain.from_iterable(filter(self._chosen.isdisjoint, self._named_owners)))
 
     @cached_property

@@ -39,7 +39,9 @@ class WatchRound(NamedTuple):
 
 
 class Listing:
-    """One pattern of a transaction. It outlasts an attempt, so that the next one need not scan. The caller has to `end` it."""
+    """Watches one pattern of a transaction's KEYS or SCAN at all members. It outlasts an attempt, so that the next attempt
+    need not scan again. The caller has to `end` it.
+    """
 
     def __init__(self, shared: SharedState, bucket: Bucket, contacts: Contacts, pattern: bytes) -> None:
         topology = shared.topology
@@ -53,7 +55,9 @@ class Listing:
         self.reported: set[bytes] = set()
 
     def ask(self) -> set[bytes]:
-        """The first call begins the watch. Returns the keys that are new."""
+        """Asks the members which matching keys agreed steps have used, and returns those that were not reported before. The
+        first call begins the watch. Raises a Failure unless a majority of each slot's owners still watches.
+        """
         request = ParticipantRequest(0, 0, WATCH, b"", bucket=self._bucket.number, commands=msgpack.encode(self._round))
         up = [*filter(self._peers.is_up, self._watchers)]
         answers = wait_for_each(lambda member, then: self._contacts.ask(member, request, then), up, len(up))
@@ -73,7 +77,7 @@ class Listing:
 
 
 class Watcher(NodeProtocol):
-    """Answers the listings of all nodes."""
+    """Watches key patterns at this node for the transactions of all nodes, and reports the matching keys to them."""
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor, requests: ParticipantRequests) -> None:
         super().__init__(shared)

@@ -46,9 +46,10 @@ class _Entry:
     blocked: int = 0  # On so many of its groups, an earlier lock conflicts with it.
     stage: Stage = QUEUED
     enforced_ms: float = inf
-    unanswered: list[int] = field(default_factory=list)  # These are ids of requests.
+    unanswered: list[int] = field(default_factory=list)  # the ids of the requests to answer
     with_steps: list[bytes] = field(default_factory=list)  # This node had begun steps on these groups.
-    leased: set[bytes] = field(default_factory=set)  # These groups still have the leaseholder from that time.
+    # These groups are still leased as they were when the lock began to drain.
+    leased: set[bytes] = field(default_factory=set)
 
 
 class _Queues:
@@ -65,7 +66,7 @@ class _Queues:
                 entry.blocked += 1
 
     def remove(self, entry: _Entry) -> Iterator[_Entry]:
-        """Yields the locks that only this one has blocked."""
+        """Removes a lock from the queues of its groups, and yields the locks that nothing blocks any more."""
         for name in entry.lock.names:
             self._heads[name].discard(entry)
             if behind := self._behind.get(name):
@@ -89,13 +90,16 @@ class _Queues:
 
 
 def _is_of_leaseholder(lock: GroupLock) -> bool:
-    """Only the leaseholder of a group delays SETs without an exclusive lock. Other locks wait for its step, so it must not
-    queue."""
+    """Returns whether a lock is one by which a group's leaseholder makes plain SETs wait. Only such a lock delays SETs
+    without being exclusive. It must not queue, because other locks wait for the leaseholder's step.
+    """
     return lock.delays_sets and not lock.exclusive
 
 
 class LockManager(NodeProtocol):
-    """Grants the locks that conflict in the order of their arrival."""
+    """Grants transactions their locks on the groups that this node owns. Locks that conflict are granted in the order of
+    their arrival.
+    """
 
     def __init__(self, shared: SharedState, updates: Updates, granter: Granter) -> None:
         super().__init__(shared)
@@ -111,7 +115,9 @@ class LockManager(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: a SET that waits may have the stamp of the node that has forwarded it."""
+        """Returns whether no lock may be delaying a plain SET. Tombstones are not collected otherwise, because a delayed SET
+        may have an old stamp from the node that forwarded it (V8).
+        """
         return not self._locked.may_delay_sets
 
     def receive(self, link: Link, request: TakeLock) -> None:
@@ -121,7 +127,9 @@ class LockManager(NodeProtocol):
         self.end(message.decision)
 
     def take(self, coordinator: NodeId, request: TakeLock, tell: Callable[[LockStands], None]) -> None:
-        """Each request is answered in this turn. A lock that has to wait is told again when it is held."""
+        """Queues a transaction's lock, or renews it if it is known. `tell` gets an answer in this turn. If the lock has to
+        wait, `tell` is called again when it is held.
+        """
         decision = request.decision
         lock = request.lock
         now_ms = self._now.now_ms
@@ -150,14 +158,18 @@ class LockManager(NodeProtocol):
             self.end(entry.decision)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """B1: later operations may take another way, or have other row keys. So those that wait have to begin now."""
+        """Lets all operations that wait for locks begin at once, if slots have moved or a bucket has ended. Later operations
+        may take another route or have other row keys, and must not overtake them (B1).
+        """
         if (change.moved or change.ended) and self._locked.may_delay_steps:
             self._locked.locks.clear()
             self._locked.resume(inf)
             self._turn.asked |= turn_end.LOCKS
 
     def _advance(self) -> None:
-        """The operations that have waited begin before the next lock, so neither kind starves."""
+        """Resumes the operations that have waited, moves each lock on towards HELD, and answers its requests. The operations
+        begin before the next lock does, so that neither starves.
+        """
         if not self._locked.resume():
             self._turn.next |= turn_end.LOCKS
             self._timers.due_ms = SOON
@@ -199,7 +211,9 @@ class LockManager(NodeProtocol):
         self._turn.asked |= turn_end.LOCKS
 
     def _is_drained(self, entry: _Entry) -> bool:
-        """A step that takes a request timeout is not awaited, because the lock would keep its deadline from running."""
+        """Returns whether the steps and leases that were under way on a lock's groups have ended. After a request timeout it
+        returns True anyway, because the lock keeps the deadlines of those steps from running.
+        """
         while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()
         return not (entry.with_steps or entry.leased) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms

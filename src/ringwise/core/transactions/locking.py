@@ -38,7 +38,9 @@ class LockSet:
 
     @property
     def is_strict(self) -> bool:
-        """Says whether a run has failed in spite of a lock. Then plain SETs wait, too, and the copies are repaired."""
+        """Returns whether the transaction has had more than one conflict. Then its locks make plain SETs wait too, and its
+        records are repaired before the run.
+        """
         return self.conflicts > 1
 
     def widen(self, used: Mapping[bytes, bool]) -> None:
@@ -51,13 +53,13 @@ class LockSet:
 
 @dataclass(eq=False, slots=True)
 class _Asked(Request):
-    """Makes an owner that does not answer count as quiet, and then as late."""
+    """A request for a lock, which is tracked so that an owner that does not answer counts as quiet, and then as late."""
 
     id: int
     started_ms: float
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Answers go to `Locking.receive`, because they also come after the request has ended."""
+        """Ignores the answer. Answers go to `Locking.receive`, because they also come after the request has ended."""
 
 
 @dataclass(eq=False, slots=True)
@@ -65,8 +67,8 @@ class _Lease:
     decision: bytes
     renewed_ms: float
     owners: list[NodeId] = field(default_factory=list)  # These were asked.
-    granted: Future | None = None  # It is set while the last of them is awaited.
-    answer_ms: float = inf  # That one is left out if it has said nothing by then.
+    granted: Future | None = None  # It is set while the last of the owners is awaited.
+    answer_ms: float = inf  # That owner is left out if it has said nothing by then.
     has_queued: bool = False
 
 
@@ -76,11 +78,13 @@ class Locking(NodeProtocol):
     def __init__(self, shared: SharedState, manager: LockManager) -> None:
         super().__init__(shared)
         self._manager = manager
-        self.leases: dict[bytes, _Lease] = {}  # The key is that of the decision.
+        self.leases: dict[bytes, _Lease] = {}  # by the key of the decision
         self._deadlines = self._timers.watch(self.leases, self._config.hedge_ms, self._check)
 
     def lock(self, decision: bytes, bucket: Bucket, wanted: LockSet) -> bool:
-        """Waits on a fiber, and returns whether it had to queue. The caller must hold no group, and has to `unlock`."""
+        """Locks the wanted groups at one owner after another, waiting on a fiber, and returns whether it had to queue behind
+        another transaction. A silent owner is left out. The caller must hold no group yet, and has to `unlock`.
+        """
         locks = self._by_owner(bucket, wanted)
         lease = self.leases[decision] = _Lease(decision, self._now.now_ms)
         self._deadlines.note_new()
@@ -97,7 +101,9 @@ class Locking(NodeProtocol):
         return lease.has_queued
 
     def delay_sets(self, slot: int, group: bytes) -> Work:
-        """Makes the plain SETs of a group wait for its leaseholder (R12), until the result is called. It awaits no answer."""
+        """Asks the owners to hold back the plain SETs of a group for its leaseholder (R12), and returns a function that lets
+        them pass again. It does not wait for the owners' answers.
+        """
         name = decision_key(self._dots.prefix, self._clock.issue(), 0)
         end_busy = self._long_steps.keep_busy(slot)
         owners = [*filter(self._may_wait_for, self._topology.serving[slot])]
@@ -128,8 +134,11 @@ class Locking(NodeProtocol):
         return owner == peers.me or (peers.is_up(owner) and owner not in peers.quiet)
 
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
-        """A strict lock is exclusive, so that the SETs run before the next one. Before any conflict, a transaction only queues
-        behind other transactions, which all begin at the first member."""
+        """Returns the lock to ask of each node for the wanted groups.
+
+        Before any conflict, only the first member is asked, where all transactions begin, so the transaction merely queues
+        behind the others. A strict lock is exclusive, so that the delayed SETs run before the next lock.
+        """
         first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))
         for group, is_exclusive in paced_if_many(wanted.groups.items()):

@@ -42,7 +42,7 @@ class Expired(Busy):
 
 
 class Terms(Struct, array_like=True):
-    """These hold for all participants of an attempt."""
+    """The settings that all participants of one attempt share."""
 
     prefix: bytes  # It names the bucket and its incarnation.
     level: bytes
@@ -56,6 +56,8 @@ class Terms(Struct, array_like=True):
 
 
 class Order(Struct, array_like=True):
+    """What the coordinator asks a participant to do next."""
+
     keys: list[bytes] = []  # The run uses these, or with FETCH, it may do so.
     items: list[tuple[bytes, Item, int]] = []  # Each has a key of its group, and the seed of its random numbers.
     kind: int = RUN
@@ -66,6 +68,8 @@ class Order(Struct, array_like=True):
 
 
 class Report(Struct, array_like=True):
+    """A participant's answer to an order."""
+
     replies: list[bytes] = []
     copies: dict[bytes, bytes] = {}
     expiry_ms: float = inf  # This is the first expiry of what the run has found alive.
@@ -74,7 +78,7 @@ class Report(Struct, array_like=True):
     can_decide: bool = False
     is_checked: bool = False
     has_ended: bool = False
-    checksums: dict[bytes, bytes] = {}  # These are of the new records, by row key.
+    checksums: dict[bytes, bytes] = {}  # the checksums of the new records, by row key
 
 
 class Refusal(Struct, array_like=True):
@@ -92,7 +96,7 @@ decode_refusal = msgpack.Decoder(Refusal).decode
 
 
 class ItemRunner(Protocol):
-    """Runs items on some working copies (server/execute/participant_commands.py)."""
+    """Runs the commands of a participant on its working copies (server/execute/participant_commands.py)."""
 
     seed: int
     now_ms: int

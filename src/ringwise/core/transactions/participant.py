@@ -59,7 +59,9 @@ LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run m
 
 
 class Participant:
-    """It serves one order at a time, on a fiber."""
+    """The share of a transaction that one leaseholder runs and commits. It serves one order of the coordinator at a time, on
+    a fiber.
+    """
 
     intent: Intent | None = None  # It is set once the run has ended, as are the next three.
     _used: UsedSet
@@ -95,7 +97,9 @@ class Participant:
             self._announcement.begin()
 
     def serve(self, order: Order) -> Report:
-        """Raises a Failure."""
+        """Carries out one order of the coordinator, and returns the report. Raises a Failure if the order cannot be carried
+        out.
+        """
         # hot path
         report = Report()
         at_length = self._shared.slices.run
@@ -125,7 +129,11 @@ class Participant:
     # -- the run
 
     def _fetch(self, keys: list[bytes]) -> dict[bytes, bytes]:
-        """Only the leaseholder can tell a miss (R13), or judge the expiry of a linearizable key (R7)."""
+        """Loads these keys, and returns the small records among them, by key, for the coordinator to run commands on.
+
+        It leaves out linearizable keys, whose expiry only the leaseholder can judge (R7). It returns none if misses cause key
+        events, which only the leaseholder can publish (R13).
+        """
         self.copies.fetch(paced_if_many(keys), LOADED_BYTES_MAX)
         copies: dict[bytes, bytes] = {}
         if self._announcement and self._events.tells_misses:
@@ -172,7 +180,9 @@ class Participant:
         return ParticipantVoting(self._tools, self._attempt, self.terms, level, self.copies.inquiries)
 
     def _level(self) -> Level:
-        """V10: a key that becomes linearizable may have writes that only one data centre knows."""
+        """Returns the level at which this participant commits. It is synced if a key is linearizable. It needs each data
+        centre if a key becomes linearizable, because that key may have writes that only one data centre knows (V10).
+        """
         level = level_named(self.terms.level)
         topology = self._shared.topology
         owners = len(topology.owners[self.bucket.slots[0]])
@@ -220,7 +230,9 @@ class Participant:
             self.end(is_settled=True)
 
     def _admit(self, changes: list[Change]) -> bool:
-        """Returns whether there are any. After the decision, it would be too late to refuse their writes."""
+        """Checks that these changes could be written now, and returns whether there are any. Raises a Failure if they would
+        be refused, or a backup is under way, because after the decision it is too late to refuse.
+        """
         keys = self._tools.keys
         refusals = list[Failure]()
         if not changes:
@@ -233,7 +245,10 @@ class Participant:
         return True
 
     def _promise_place(self, placement: Placement, level: Level) -> None:
-        """Whoever finds an intent asks this group with a greater ballot. So the promise comes before all intents."""
+        """Gets a majority's promise for the group that receives a large copy.
+
+        This promise must come before all intents, so that a node that finds an intent asks this group with a greater ballot.
+        """
         group = self._used.to_lock.pop(self.bucket.group_of(placement.key))
         group.sent.intent = encode_chunk(*zip(*[each.row for each in group.changes], strict=True))
         self._admit(group.changes)
@@ -266,7 +281,9 @@ class Participant:
         self.commit()
 
     def step_aside(self) -> None:
-        """Lets go of the groups that another node needs to find the decision."""
+        """Releases the key of the decision and the group of a large copy, which another node needs in order to find out the
+        decision.
+        """
         decision = self._decision
         placing = self._placing
         self._decision = None
@@ -277,7 +294,9 @@ class Participant:
             placing.end(is_settled=True)
 
     def commit(self) -> None:
-        """The transaction has committed. After a Failure, the intents stay for the next leaseholders of their groups."""
+        """Stores the changes of the committed transaction at W owners, and ends this participant. If it raises a Failure, the
+        intents stay pending for the next leaseholders of their groups.
+        """
         try:
             if self._voting is not None:
                 self._store(self._voting)
@@ -295,11 +314,13 @@ class Participant:
             store_changes(self._shared, self._writer, changes[at : at + KEYS_AT_ONCE])
 
     def frames(self) -> list[Frame]:
-        """Returns those that its lease covers."""
+        """Returns the frames of groups that this participant holds at its voters, whose leases have to be renewed."""
         return [frame for voting in (self._voting, self._placing) if voting for frame in voting.frames]
 
     def end(self, is_settled: bool, has_committed: bool = False) -> None:
-        """`is_settled` says that its changes are stored, or will never commit."""
+        """Ends the participant, and releases its groups. `is_settled` says that its changes are stored or will never commit,
+        and otherwise they stay pending. Its key events are published only if `has_committed`.
+        """
         if self.has_ended:
             return
         self.has_ended = True

@@ -39,6 +39,8 @@ class _Lease:
 
 
 class Participants(NodeProtocol):
+    """Keeps the participants that this node runs for transactions, and serves their coordinators' orders."""
+
     def __init__(
         self, tools: Tools, routes: Routes, events: KeyEvents, runner_for: Callable[[WorkingCopies], ItemRunner]
     ) -> None:
@@ -47,7 +49,7 @@ class Participants(NodeProtocol):
         self._routes = routes
         self._events = events
         self._runner_for = runner_for
-        self.leases: dict[bytes, _Lease] = {}  # The key names the attempt, and the oldest come first.
+        self.leases: dict[bytes, _Lease] = {}  # by the name of the attempt, the oldest first
         self._last_begun: dict[NodeId, tuple[Link, int]] = {}
         self._renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
         self._next_renewal_ms = -inf
@@ -55,7 +57,9 @@ class Participants(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: a participant keeps the records that it has read."""
+        """Returns whether no participant is old enough to hold up the collection of tombstones. A participant keeps the
+        records that it has read, and could write them back (V8).
+        """
         oldest = next(iter(self.leases.values()), None)
         return oldest is None or self._now.now_ms - oldest.participant.since_ms < self._config.kept_dead_ms * OLD_SHARE
 
@@ -92,7 +96,11 @@ class Participants(NodeProtocol):
         return is_new
 
     def _serve(self, lease: _Lease, link: Link, order: Order) -> None:
-        """After TooLate, the coordinator tries another leaseholder, or this one again."""
+        """Has a participant carry out an order, and sends the coordinator the report or the failure.
+
+        A missing quorum just after a lost link is reported as TooLate, so that the coordinator tries another leaseholder, or
+        this one again.
+        """
         try:
             self._reply(link, lease.last_id, "", msgpack.encode(lease.participant.serve(order)))
         except Failure as failure:
@@ -113,7 +121,9 @@ class Participants(NodeProtocol):
         self._peers.post(link, encode(ParticipantReply(request_id, self._clock.last, code, data)))
 
     def hear(self, attempt: bytes, word: int) -> None:
-        """Takes a message that gets no reply."""
+        """Handles a coordinator's notice about an attempt: ALIVE renews the participant's lease, RELEASE commits the
+        participant, and ABORT ends it. No reply is sent.
+        """
         if (lease := self.leases.get(attempt)) is None or lease.link is None:
             return
         lease.heard_ms = self._now.now_ms
@@ -138,7 +148,9 @@ class Participants(NodeProtocol):
         return self._timers.first(self._next_renewal_ms, silent_ms)
 
     def _renew_all(self) -> None:
-        """With a time for each participant, a node that is slow would have ever more to do."""
+        """Renews the leases of all participants at their voters, and tells the coordinators which orders are still being
+        worked on. All share one timer, because with one each, a slow node would have ever more to do.
+        """
         self._next_renewal_ms = self._now.now_ms + self._renewal_ms
         renew(self._tools, [frame for each in self.leases.values() for frame in each.participant.frames()])
         for each in self.leases.values():
@@ -146,7 +158,9 @@ class Participants(NodeProtocol):
                 self._reply(each.link, each.last_id, WORKING, b"")
 
     def _conclude(self, lease: _Lease) -> None:
-        """Without a word of its coordinator, it proposes an abort, and then does as the decision says."""
+        """Commits or aborts a participant, and forgets it. If the coordinator has not told the outcome, it first proposes an
+        abort, and then follows the decision that was chosen.
+        """
         participant = lease.participant
         commits = lease.commits
         lease.is_working = True

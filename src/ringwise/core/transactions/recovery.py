@@ -40,15 +40,20 @@ def _verdict(run: Run, bucket: Bucket, key: bytes, step: Step, level: Level) -> 
 
 
 def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
-    """Proposes a decision, and returns whether the agreed one is a commit. S7: a linearizable key is never evicted."""
+    """Proposes to commit or to abort the intent's transaction, and returns whether the chosen decision is a commit. In a
+    bucket that evicts, the decision is a linearizable key, because those are never evicted (S7).
+    """
     level = LINEARIZABLE if intent.is_synced or bucket.rules.evicts else STRONG
     arguments = (int(commits), intent.row_key[:BUCKET_BYTES]) if bucket.outlasts_flushes else (int(commits),)
     return _verdict(run, bucket, key_of(intent.row_key), Step(DECIDE, arguments), level)
 
 
 def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Finds out the decision, and proposes an abort if there is none. If the step has a placement, it first asks for that, by a
-    step whose ballot keeps it from happening later. One that has happened makes it propose a commit."""
+    """Returns whether the intent's transaction has committed. If it has no decision yet, this proposes an abort.
+
+    If the transaction places a large copy, it first asks whether that copy was stored, by a step whose ballot keeps it from
+    being stored later. If it was, this proposes a commit instead.
+    """
     placement = intent.placement
     commits = placement is not None and _verdict(
         run, bucket, placement.key, Step(HAS_PLACED, (placement.actor,)), STRONG
@@ -57,7 +62,10 @@ def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
 
 
 def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Resolves the intent for a client that waits. The second try is at once, because an owner may just have died."""
+    """Returns whether the intent's transaction has committed, for a client that waits, and tries again after failures. The
+    second try is at once, because an owner may just have died. Raises UnknownOutcome if no majority answers in time, or the
+    bucket was flushed.
+    """
     began_ms = shared.now.now_ms
     has_failed = False
     while True:
@@ -72,7 +80,9 @@ def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> b
 
 
 def finish(shared: SharedState, run: Run, bucket: Bucket, keys: list[bytes]) -> None:
-    """Runs an empty step on the group of each key, which stores its committed intent."""
+    """Runs an empty step on the group of each key, which stores the group's committed intent. It repeats failed steps, and
+    raises UnknownOutcome if no majority answers in time.
+    """
 
     def read(key: bytes, then: Callable[[object], None]) -> None:
         run(key, Step(READ_LATEST), STRONG, Then(then, then), 0, bucket)

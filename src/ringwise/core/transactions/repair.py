@@ -42,7 +42,9 @@ class _Reading(WideStep, kw_only=True):
 
 class _Here(Then):
     def is_forwarded(self) -> bool:
-        """An owner that lacks a large collection refuses the step, and the coordinator chooses another leaseholder (V4)."""
+        """Returns True, so that this node does not forward the step. If it lacks a large collection, it refuses the step
+        instead, and the coordinator chooses another leaseholder (V4).
+        """
         return True
 
     def replied(self, index: int, reply: bytes) -> None:
@@ -50,7 +52,9 @@ class _Here(Then):
 
 
 def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> None:
-    """Waits on a fiber, and may raise a Failure."""
+    """Makes the records of these keys equal at a majority, and ends their open steps. It runs an agreed read on each group
+    that differs or is in use. It waits on a fiber, and may raise a Failure.
+    """
     level = level_named(terms.level)
     groups = dict[bytes, Group]()
     rows = [(bucket.slot_of(key), bucket.row_key(key)) for key in keys]

@@ -33,7 +33,9 @@ _WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
 
 
 class ParticipantRequests(NodeProtocol):
-    """Both ends at one node. Other protocols add themselves to `servers`, by the kind of request, and to `hearers`."""
+    """Receives the requests of transactions' coordinators, and keeps this node's own `Contacts` alive. Other protocols add
+    themselves to `servers`, by the kind of request, and to `hearers` for notices without a reply.
+    """
 
     def __init__(self, shared: SharedState, participants: Participants) -> None:
         super().__init__(shared)
@@ -46,7 +48,9 @@ class ParticipantRequests(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: if the decision to abort were collected, a late attempt could still commit."""
+        """Returns whether no attempt of this coordinator is old enough to hold up the collection of tombstones. If a decision
+        to abort were collected, a late attempt could still commit (V8).
+        """
         oldest = next(iter(self.open), None)
         return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
 
@@ -91,7 +95,9 @@ class _Asked(Request):
 
 
 class Contacts:
-    """The nodes that hold something under one name. The caller has to `end` it."""
+    """The nodes that hold a participant or a watch for one attempt or listing of this coordinator. It renews their leases
+    until the caller calls `end`.
+    """
 
     def __init__(self, shared: SharedState, requests: ParticipantRequests, name: bytes) -> None:
         self._shared = shared
@@ -106,7 +112,9 @@ class Contacts:
         requests.deadlines.note_new()
 
     def ask(self, node: NodeId, request: ParticipantRequest, then: Then) -> None:
-        """Gives the request its id, its stamp and this name."""
+        """Sends a request to a node under this object's name, and passes the reply to `then`, or None if none will come. The
+        node's lease is renewed from now on.
+        """
         peers = self._peers
         request = structs.replace(request, id=peers.next_id(), stamp=self._shared.clock.last, decision=self._name)
         self.nodes.add(node)
@@ -150,7 +158,9 @@ class Contacts:
             self._peers.post(link, encode(request))
 
     def end(self, word: int | None) -> None:
-        """Without a last word, the nodes ask for the decision when their leases end."""
+        """Stops renewing the nodes' leases, and sends them `word`, which is ABORT or RELEASE. With None it sends nothing, and
+        the nodes look up the decision when their leases expire.
+        """
         if self._requests.open.pop(self, None) is not None and word is not None:
             for node in sorted(self.nodes):
                 self.tell(node, word)

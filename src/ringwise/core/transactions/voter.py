@@ -28,6 +28,8 @@ RENEWAL_SHARE = 0.25  # A lease is renewed after this share of a request timeout
 
 @dataclass(eq=False, slots=True)
 class TransactionLease:
+    """One lease and one ballot, under which a participant holds several groups at an owner."""
+
     peer: NodeId
     ballot: bytes
     epoch: int
@@ -41,22 +43,26 @@ class TransactionLease:
         raise AssertionError("it takes only free groups")
 
     def lapse(self) -> None:
-        """Its promises stay, and they alone decide whether the transaction can commit."""
+        """Does nothing when a grant ends early. The promises stay, and they alone decide whether the transaction can commit."""
 
 
 class Voter(NodeProtocol):
+    """Compares, promises and accepts the groups of transactions at this owner."""
+
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
         super().__init__(shared)
         self._acceptor = acceptor
         self._granter = acceptor.granter
         self._loading: set[bytes] = set()  # These ballots have requests that wait for the disk, and are still wanted.
-        self.leases: dict[bytes, TransactionLease] = {}  # Other nodes hold these. The key is the ballot.
+        self.leases: dict[bytes, TransactionLease] = {}  # the leases that other nodes hold, by ballot
         self._deadlines = self._timers.watch(self.leases, self._config.request_timeout_ms, self._check)
 
     def unfit(self, groups: Sequence[BulkGroup], ballot: bytes) -> list[int]:
-        """Returns the positions of those that are in use here, or have other records. It may wait, and raise a Failure.
+        """Returns the positions of the groups that another step uses at this node, or whose checksums differ from this node's
+        records. It may wait, and may raise a Failure.
 
-        A new owner that still copies its slot has no records to compare. Its vote counts only with that of its partner (T4).
+        A new owner that is still copying a slot has no records to compare. Its vote counts only together with that of the
+        owner that it replaces (T4).
         """
         # hot path
         if not self._acceptor.is_loaded:
@@ -85,7 +91,11 @@ class Voter(NodeProtocol):
         )
 
     def take(self, lease: TransactionLease, groups: list[BulkGroup]) -> None:
-        """The groups must be fit. A mere promise takes no lease, so nobody waits for the key of a decision."""
+        """Promises the lease's ballot for the groups to lock, and leases those that have an intent. `unfit` must have found
+        nothing against them.
+
+        A group with an empty intent gets only the promise, so that nobody waits for the key of a decision.
+        """
         # hot path
         acceptor = self._acceptor
         is_near = lease.peer not in self._topology.distant
@@ -122,7 +132,9 @@ class Voter(NodeProtocol):
             self._granter.unlock(lease, message.names)
 
     def _settle(self, name: bytes, message: UnlockGroups) -> None:
-        """A mere promise is withdrawn, since no majority may have seen that nothing earlier is pending."""
+        """Ends a transaction's step on one group: settles it if this node has accepted its changes. A mere promise is
+        withdrawn instead, because no majority may have seen that nothing earlier is pending.
+        """
         acceptor = self._acceptor
         ballot = message.ballot
         if (votes := acceptor.votes_on(name)) is not None and votes.asked == ballot:
@@ -136,8 +148,11 @@ class Voter(NodeProtocol):
                 acceptor.withdraw(name, ballot)
 
     def renew(self, leases: Sequence[TransactionLease]) -> None:
-        """The steps that wait for these groups have no deadline until the next renewal (B6). The first group of each may have
-        only a promise, which must not count as abandoned."""
+        """Renews these leases of transactions, and stops the deadlines of the steps that wait for their groups until the next
+        renewal (B6).
+
+        The first group of a lease may have only a promise, which is renewed too, so that it does not count as abandoned.
+        """
         for lease in leases:
             lease.renewed_ms = self._now.now_ms
             if vote := self._acceptor.joint.by_ballot.get(lease.ballot):

@@ -48,6 +48,8 @@ class Tools(Struct):
 
 
 class Frame(Struct, eq=False):
+    """The groups of a participant that go to the same voters in one message, under one ballot."""
+
     voters: tuple[NodeId, ...]
     lease: TransactionLease
     groups: list[Group] = []
@@ -56,7 +58,9 @@ class Frame(Struct, eq=False):
 
 
 class ParticipantVoting:
-    """Its methods wait, and raise a Failure if the transaction cannot commit. The caller has to `end` it."""
+    """Gets the votes of a majority on the groups of one participant. Its methods wait, and raise a Failure if the transaction
+    cannot commit. The caller has to `end` it.
+    """
 
     def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
         self._tools = tools
@@ -69,9 +73,9 @@ class ParticipantVoting:
         self._inquiries = inquiries
         self._epoch = tools.shared.topology.epoch
         self._keys = 0
-        self._voters: dict[int, tuple[NodeId, ...]] = {}  # The key is the number of a set of owners.
+        self._voters: dict[int, tuple[NodeId, ...]] = {}  # by the number of a set of owners
         self._slots: set[int] = set()
-        self.frames: list[Frame] = []  # These have promises.
+        self.frames: list[Frame] = []  # the frames for which this node has promised a ballot
 
     def voters_of(self, slot: int) -> tuple[NodeId, ...]:
         # hot path
@@ -97,7 +101,9 @@ class ParticipantVoting:
     # -- the phases
 
     def prepare(self, to_lock: list[Group], to_check: list[Group]) -> None:
-        """Afterwards the intents are chosen, and the other groups were unchanged when they all stood."""
+        """Has a majority accept the intents of the groups `to_lock`, and verify that the groups `to_check` are unchanged once
+        all those are promised. Raises Conflict if a group is in use or differs.
+        """
         # hot path
         groups = [*to_lock, *to_check]
         self._keys += len(groups)
@@ -115,19 +121,23 @@ class ParticipantVoting:
         self.wait_for_log(only_reads=not to_lock)
 
     def promise(self, group: Group) -> None:
-        """Begins a change that names no decision. It takes effect once it is accepted, so it is compared in full before."""
+        """Gets a majority's promise for a group whose change names no decision, as that of a large copy. Such a change takes
+        effect as soon as it is accepted, so the voters compare the records twice beforehand.
+        """
         for frames in self._in_frames([group]):
             self._promise_here(frames)
             self._agree(frames, with_intents=False)
             self._agree(frames, with_intents=False)
 
     def accept_promised(self) -> None:
-        """Has the promised change accepted. This node logs its dots before another one gets them (V2)."""
+        """Has a majority accept the change that `promise` has prepared. This node accepts first, so that it logs the change's
+        dots before another node gets them (V2).
+        """
         self._compare_here(self.frames[0], {}, accepts=True)
         self._agree(self.frames, with_intents=True)
 
     def differing(self, groups: list[Group]) -> list[Group]:
-        """Returns those that a check would refuse."""
+        """Returns the groups that are in use, or whose records differ, at this node or at one of its voters."""
         found = list[Group]()
         self._keys = len(groups)
         for frames in self._in_frames(groups):
@@ -137,7 +147,9 @@ class ParticipantVoting:
         return found
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
-        """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then."""
+        """Divides the groups into frames by their voters, and yields the lists of frames that are sent at the same time. Each
+        frame gets its ballot only then, because a voter might by now refuse an older ballot.
+        """
         # hot path
         shared = self._shared
         frames = dict[tuple[NodeId, ...], Frame]()
@@ -188,7 +200,9 @@ class ParticipantVoting:
                 self.frames.append(frame)
 
     def _is_in_use(self, frame: Frame, changes: list[Change]) -> bool:
-        """Another transaction may have a lock (R20), or another step of this node the same dots (V2)."""
+        """Returns whether the frame's groups are busy at this node: another transaction has locked one (R20), or another step
+        of this node may have issued the same dots as these changes (V2).
+        """
         # hot path
         if changes and self._tools.keys.inquiries != self._inquiries:
             return True
@@ -218,9 +232,11 @@ class ParticipantVoting:
             del acceptor.checks[self]
 
     def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
-        """A voter may have compared its records just before it got the write of a step that has ended since.
+        """Compares a frame's groups with this node's records once more, and with `accepts` accepts their intents. Raises
+        Conflict if a group differs, or if a step has settled on a group that was only read.
 
-        `last` has the settled ballots of the groups that were only read, from before the voters were asked.
+        A voter may have compared its records just before it got the write of such a step. `last` has the settled ballots of
+        those groups from before the voters were asked.
         """
         # hot path
         acceptor = self._acceptor
@@ -235,7 +251,9 @@ class ParticipantVoting:
             self._voter.accept(lease, frame.sent)
 
     def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
-        """Returns for each frame the voters that have found unfit groups, with the positions of these."""
+        """Sends each frame to its voters, and waits for their votes. Returns for each frame the voters that have refused it,
+        each with the positions of the groups that are in use or differ there. Raises Busy if a voter is lost.
+        """
         # hot path
         patience_ms = partial(self._patience_with_queue_ms, self._patience_ms())
         endings = [self._begin_round(frame, with_intents, patience_ms) for frame in frames]
@@ -244,7 +262,9 @@ class ParticipantVoting:
         return [self._unfit_in(frame.voters, each.votes) for frame, each in zip(frames, rounds, strict=True)]
 
     def _begin_round(self, frame: Frame, with_intents: bool, patience_ms: Callable[[], float]) -> Future:
-        """Asks the voters of a frame, and returns a future for the round. No other owner has compared its groups."""
+        """Sends a frame to its voters, and returns a future that gets the round when it has ended. Without `with_intents`,
+        they only promise. No other owner can stand in for a voter, because none has compared the groups.
+        """
         sent = frame.sent
         lease = frame.lease
         if not with_intents:
@@ -260,11 +280,15 @@ class ParticipantVoting:
         return ended
 
     def _patience_with_queue_ms(self, patience_ms: float) -> float:
-        """Adds time for the other groups that a voter may have to serve. A voter with many is only busy."""
+        """Returns `patience_ms` plus some time for each group that is leased at this node. A voter may have to serve those
+        too, and is then only busy, not lost.
+        """
         return patience_ms + MS_A_KEY * len(self._acceptor.granter.names)
 
     def _patience_ms(self) -> float:
-        """The next attempt avoids a slow voter, and waits longer. That gains nothing if the votes wait for disks."""
+        """Returns how long to wait for a silent voter. The time grows with each earlier failure of the transaction. If votes
+        wait for disks, it is a whole request timeout, because another voter would be no faster.
+        """
         shared = self._shared
         if self.level.synced or shared.store.waits_for_sync:
             return float(shared.config.request_timeout_ms)
@@ -296,7 +320,9 @@ class ParticipantVoting:
     # -- the end
 
     def end(self, is_settled: bool) -> None:
-        """`is_settled` says that the changes are stored, or will never commit. Otherwise they stay pending."""
+        """Releases all groups at this node and at the voters, over several turns if there are many. `is_settled` says that
+        the changes are stored, or will never commit. Otherwise they stay pending.
+        """
         # hot path
         shared = self._shared
         ended = 0
@@ -323,7 +349,9 @@ class ParticipantVoting:
 
 
 def renew(tools: Tools, frames: list[Frame]) -> None:
-    """Each voter gets one message, however many participants have these frames."""
+    """Renews the leases of these frames at this node and at their voters. Each voter gets one message, however many frames it
+    has.
+    """
     tools.voter.renew([each.lease for each in frames])
     ballots = defaultdict[NodeId, list[bytes]](list)
     for frame in frames:

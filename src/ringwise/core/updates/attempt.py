@@ -54,7 +54,7 @@ from ringwise.core.updates.routes import (
     choose_route,
 )
 
-_NO_CHECKSUM = frozenset({None, IS_LINEARIZABLE, IN_GROUP})  # An owner tells these in the place of one.
+_NO_CHECKSUM = frozenset({None, IS_LINEARIZABLE, IN_GROUP})  # An owner reports these in the place of a checksum.
 
 
 class Means(Struct):
@@ -69,7 +69,9 @@ class Means(Struct):
 
 
 class Attempt(Struct, LeasedKey, eq=False):
-    """Runs the running steps of a queue. It is the sink of the read and the write of the key that gives the lease its name."""
+    """Runs the first steps of a queue once, under the lease that was granted for them. It is also the sink of the read and
+    the write of the key that names the lease.
+    """
 
     _means: Means
     _queue: KeyQueue
@@ -84,12 +86,12 @@ class Attempt(Struct, LeasedKey, eq=False):
     is_remnant: bool = False
     record: bytes = b""
     floor: int = 0
-    _written: bytes = b""  # This is as in `Ending`.
-    _writes: int = 0  # So many have not ended.
-    _failure: Failure | None = None  # One of them has ended with this.
+    _written: bytes = b""  # This becomes `Ending.written`.
+    _writes: int = 0  # the number of writes under way
+    _failure: Failure | None = None  # the failure of one of the writes
 
     def begin(self) -> None:
-        """Waits for the write barrier of the last step, if it has one, and goes on."""
+        """Begins the attempt: waits for the write barrier of the last running step, if it has one, and then chooses a route."""
         # hot path
         running = self._queue.running
         barrier = running[-1].barrier if running else None
@@ -107,7 +109,9 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._take_route()
 
     def _take_route(self) -> None:
-        """Compares this node's record with what the grants have told, and takes the route that follows from that."""
+        """Chooses how the steps run (routes.py), from what they need and from the checksums in the grants, and starts that
+        route.
+        """
         # hot path
         means = self._means
         queue = self._queue
@@ -144,7 +148,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             means.keys.ask_owners(self)
 
     def _finding(self, own: bytes | None) -> Finding:
-        """Returns what the grants have shown, if they are no read. `own` is what this node would tell in a grant."""
+        """Returns what the checksums in the grants show about the key, when they do not count as a read. `own` is what this
+        node would report in a grant.
+        """
         lease = self._lease
         told = {own, *lease.told}
         if IN_GROUP in told:
@@ -162,7 +168,9 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._means.proposers.start(self._queue, is_read, self._end)
 
     def _linearize(self) -> None:
-        """Gives the steps on the key the linearizable level, which needs a new lease. A script finds that out by itself."""
+        """Raises the key's steps to the linearizable level, and ends the attempt so that they get a new lease. If the first
+        step is a script, a proposer runs it instead, and finds out by itself whether it needs that level.
+        """
         queue = self._queue
         for each in (*queue.running, *queue.waiting):
             if each.key == self.key and not isinstance(each.step, WideStep):
@@ -174,7 +182,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._propose(is_read=False)
 
     def _ask_all(self) -> None:
-        """Reads all owners, because those that were read may have evicted the key, or its last change (S7)."""
+        """Reads the key at all owners, because those that were read may have evicted the key or its last change (S7). If a
+        step may use other keys, a proposer takes over instead.
+        """
         keys = self._means.keys
         self.is_remnant = keys.has_lost_last_write(self._lease)
         if self._queue.may_widen():
@@ -185,9 +195,9 @@ class Attempt(Struct, LeasedKey, eq=False):
     # -- the route of updates that merge
 
     def _merge(self, found: bytes, local: bytes | None = None) -> None:
-        """Runs the steps on this node's record, merged with what the other owners have, and writes the result.
+        """Runs the steps on this node's record, merged with the record `found` at other owners, and writes the result.
 
-        `local` is this node's record, if the caller has just seen that it is an ordinary one.
+        `local` is this node's record, if the caller has just checked that it is in memory and not linearizable.
         """
         # hot path
         means = self._means
@@ -222,7 +232,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._run_and_write(local, working_copy, batch, False)
 
     def _ordinary_record(self, found: bytes) -> bytes | None:
-        """Returns this node's record. Returns None if the attempt has to load it, or if the key is linearizable."""
+        """Returns this node's record of the key, if it is in memory and the key is not linearizable. Otherwise it starts to
+        load the record, or raises the level of the steps, and returns None.
+        """
         shared = self._means.shared
         if (local := shared.store.find(self.slot, self.row_key)) is None:
             shared.loader.load(self.slot, self.row_key, partial(self._merge, found), partial(self.failed, 0))
@@ -260,7 +272,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._confirm(record, after)
 
     def _confirm(self, record: bytes, after: bytes) -> None:
-        """Brings what the replies rest on to W owners (R2). A write has only the changes of a large record."""
+        """Writes the record back if fewer than W owners may have what the replies rest on (R2), and otherwise ends an attempt
+        that has written nothing. A changed large record needs this too, because its write carries only the changes.
+        """
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):
             self._writes += 1
@@ -269,14 +283,16 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._end(DONE)
 
     def _recover(self, fault: PageUnreadable) -> None:
-        """Has a damaged page repaired, and begins again (S4). None of the steps has had an effect."""
+        """Asks for the repair of a damaged page, after which the steps begin again (S4). None of them has had an effect."""
         self._queue.forget_outcomes()
         self._means.shared.loader.recover(fault, partial(self._end, AGAIN), partial(self.failed, 0))
 
     # -- the end
 
     def _end(self, ending: Ending) -> None:
-        """Reports the ending, after the fence if it needs one."""
+        """Reports how the attempt has ended. If the owners have not agreed on its write, the fence first checks that the
+        lease has lasted.
+        """
         # hot path
         lease = self._lease
         if ending.needs_fence and not lease.is_safe() and lease.is_exact and ending.written and ending.failure is None:

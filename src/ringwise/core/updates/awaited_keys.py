@@ -1,7 +1,8 @@
-"""The keys of an owner that blocked commands wait for (R14): it wakes their nodes when it has stored something.
+"""An owner's side of blocked commands (R14): when it has stored something in a key that they wait for, it wakes their nodes.
 
-waiters.py has the other side, and the messages. A line counts for some seconds after it was told, or after its node and this
-owner have agreed on all their lines.
+A *line* is the queue of one node's commands that wait for the same thing in one key. waiters.py has the other side, and the
+messages. A line counts for some seconds after its node has reported it, or after its node and this owner have agreed on the
+digest of all their lines.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ STIRRED = 0  # as the ticket of a Wake: the key has no members, but a command wo
 
 
 def digest_of(line: Line) -> int:
-    """That of several lines is the exclusive or of theirs."""
+    """Returns a hash of a line of waiters, or 0 for an empty line. The digest of several lines is the XOR of their digests."""
     return line.length and xxh3_64_intdigest(
         b"%b %d %d %b" % (line.role.encode(), line.ticket, line.length, line.row_key)
     )
@@ -53,18 +54,20 @@ class _Heard(NamedTuple):
 
 
 class AwaitedKeys(NodeProtocol):
-    """The lines of all nodes for the keys that this node owns. `wake_own` gets those of this node."""
+    """Tracks which nodes have blocked commands on the keys that this node owns, and wakes them. `wake_own` is called to wake
+    this node's own commands.
+    """
 
     def __init__(self, shared: SharedState, wake_own: Callable[[list[Line]], None]) -> None:
         super().__init__(shared)
         self._wake_own = wake_own
         self.heard: dict[bytes, dict[tuple[NodeId, str], _Heard]] = {}  # by row key, then by node and content type
         self._journal.watched = self.heard
-        self.changed = self._journal.changed  # of these keys, in this turn
-        self._unsettled: dict[bytes, None] = {}  # not absent at the last look, so their Wake may have been lost
-        self._moves_ms: dict[
-            bytes, int
-        ] = {}  # from when a stream does not end at the id for which all its readers wait
+        self.changed = self._journal.changed  # the awaited keys that have changed in this turn
+        # The keys that were not absent when last checked. Their Wake is repeated, because it may have been lost.
+        self._unsettled: dict[bytes, None] = {}
+        # By row key: the time from which a stream no longer ends at the id behind which all its readers wait.
+        self._moves_ms: dict[bytes, int] = {}
         self._digests: dict[NodeId, int] = {}  # of the lines of each node
         self._agreed_ms: dict[NodeId, float] = {self._peers.me: inf}
         self._review_ms = 0.0
@@ -79,7 +82,9 @@ class AwaitedKeys(NodeProtocol):
                 self._peers.post_over_any_link(link.peer, Wake([], message.digest, message.question, moved))
 
     def moved(self) -> list[bytes]:
-        """The keys at which `$` may mean another id than that of their lines."""
+        """Returns the row keys whose stream may no longer end at the id that its readers wait behind, so that `$` may mean
+        another id.
+        """
         return [*self.changed, *(row_key for row_key, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
 
     def note(self, node: NodeId, lines: list[Line]) -> None:
@@ -107,12 +112,14 @@ class AwaitedKeys(NodeProtocol):
                 self._unsettled.pop(line.row_key, None)
 
     def is_spoken_for(self, slot: int, row_key: bytes, role: str) -> bool:
-        """Whether the key has members here, and all of them are for commands that wait."""
+        """Returns whether this node's record of the key has members of the type `role`, but no more than commands already
+        wait for.
+        """
         earlier = sum(line.length for _, line in self._lines_for(row_key) if line.role == role)
         return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, row_key) or b""), role) <= earlier
 
     def _lines_for(self, row_key: bytes) -> list[tuple[NodeId, Line]]:
-        """Of the nodes that are up."""
+        """Returns the lines of waiters for a key, each with its node. Nodes that are down are left out."""
         return [(node, each.line) for (node, _), each in self.heard.get(row_key, {}).items() if self._peers.is_up(node)]
 
     def _count(self, state: bytes, role: str) -> int:
@@ -121,7 +128,7 @@ class AwaitedKeys(NodeProtocol):
         return versions.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
 
     def wake(self) -> None:
-        """For the keys that have changed."""
+        """Wakes the blocked commands, on this node and on others, that the keys changed in this turn may serve."""
         by_node: defaultdict[NodeId, list[Line]] = defaultdict(list)
         changed = list(self.changed)
         self.changed.clear()
@@ -163,7 +170,9 @@ class AwaitedKeys(NodeProtocol):
     def _for_entries(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
+        """Returns the lines to wake for a stream: those of all plain readers that it has entries for, and the earliest one of
+        each consumer group. If the stream is gone, as after an expiry, the other lines are returned with the ticket STIRRED.
+        """
         state = state_of(record)
         wall_ms = self._now.wall_ms
         wanted = {line.role for _, line in lines}
@@ -181,6 +190,9 @@ class AwaitedKeys(NodeProtocol):
     def _for_members(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
+        """Returns the lines to wake for a collection: the earliest line that it has members for, and with the ticket STIRRED
+        those that would meet something else than an absent key.
+        """
         if not lines:
             return []
         if not (state := state_of(record)) or versions.visible_version(state, self._now.wall_ms) is None:
@@ -192,7 +204,9 @@ class AwaitedKeys(NodeProtocol):
         return [min(served)[1:], *stirred] if served else stirred
 
     def _review(self) -> float:
-        """Once in a period: forgets the lines that no longer count, and wakes again."""
+        """Repeats the wake-ups that may have been lost, and forgets the lines that their nodes have not confirmed in time. It
+        does so once in TELL_MS, and returns when to run next.
+        """
         if self._now.now_ms < self._review_ms:
             return self._review_ms if self.heard else inf
         self._review_ms = self._now.now_ms + TELL_MS

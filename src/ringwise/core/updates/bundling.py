@@ -27,15 +27,17 @@ from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Sink
 
-# that have waited together for another leaseholder. For fewer, a receipt costs more than it saves
+# A key is contended if so many steps have waited together for its lease. For fewer, a receipt costs more than it saves.
 CONTENDED_STEPS_MIN = 3
-SENT_FOR_MS = 500  # afterwards, this node finds out whether the key is still contended
-LONE_BUNDLES_MAX = 4  # of one command, in a row. Then the contention was only a burst
+SENT_FOR_MS = 500  # A key is bundled for so long. Then this node finds out whether it is still contended.
+LONE_BUNDLES_MAX = 4  # After so many bundles of one command in a row, the contention was only a burst.
 BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each
 
 
 class Bundling(NodeProtocol):
-    """`run_here` runs a step as any other."""
+    """Collects the commands on contended keys into bundles, and sends each to the key's first owner. `run_here` runs a step
+    at this node in the usual way.
+    """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
         super().__init__(shared)
@@ -46,7 +48,10 @@ class Bundling(NodeProtocol):
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
     def note_queued(self, queue: KeyQueue, other_queues: int) -> None:
-        """Notes that steps have waited for another node. A node with many queues is just busy, and its rounds share frames."""
+        """Marks a queue's key as contended if enough deciding steps have waited together for another node's lease. Each of
+        this node's `other_queues` raises the threshold, because a node with many queues is just busy, and its rounds share
+        frames.
+        """
         if len(queue.waiting) < CONTENDED_STEPS_MIN + other_queues or not queue.may_decide or queue.bucket.grouped:
             return
         if not self._topology.spans_datacenters:
@@ -65,7 +70,9 @@ class Bundling(NodeProtocol):
         return first != self._peers.me and first not in self._topology.slow
 
     def takes(self, name: bytes, row_key: bytes, waiting: Waiting, bucket: Bucket) -> bool:
-        """Of a step on one of the `names`."""
+        """Adds a step on a contended key to this turn's bundle, and returns True. Returns False if the step cannot be
+        bundled, as when it is long, large, forwarded or at another level.
+        """
         # hot path
         step = waiting.step
         if not (step.is_brief and step.name == COMMANDS and waiting.level in (RAISED_QUORUM, QUORUM, STRONG)):
@@ -96,6 +103,7 @@ class Bundling(NodeProtocol):
             self.take_back(sent, 0)
 
     def take_back(self, sent: _Sent, first: int) -> None:
+        """Runs the steps of a bundle from the position `first` on at this node, one by one, and stops bundling their key."""
         self._forget(sent.name)
         for each in sent.steps[first:]:
             self._run_here(each.key, each.step, each.asked, each.sink, each.index, sent.bucket)
@@ -112,7 +120,9 @@ class _Sent(Sink):
     steps: list[Waiting]
 
     def is_abandoned(self, index: int) -> bool:
-        """One abandoned command makes the owner refuse the bundle. The others then run at this node."""
+        """Returns whether the client of any bundled command has given it up. The owner then refuses the whole bundle, and the
+        other commands run at this node.
+        """
         return any(each.sink.is_abandoned(each.index) for each in self.steps)
 
     def replied(self, index: int, reply: bytes) -> None:

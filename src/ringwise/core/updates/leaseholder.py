@@ -44,16 +44,16 @@ from ringwise.core.updates.attempt import Attempt, Means
 from ringwise.core.updates.bundling import Bundling
 from ringwise.core.updates.queue_timers import QueueTimers
 
-KEPT_MS = (
-    20  # A lease is kept for so long without a step. If its node hangs meanwhile, others wait for a request timeout.
-)
-PASS_LOCKS = frozenset(
-    {DECIDE, HAS_PLACED, MARK, READ_LATEST}
-)  # The transaction that has a lock may need these steps (R20).
+# A lease is kept for so long without a step. If its node hangs meanwhile, others wait for a request timeout.
+KEPT_MS = 20
+# These steps wait for no lock, because the transaction that has the lock may need them (R20).
+PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 
 
 class Leaseholder(NodeProtocol):
-    """Has the queues of this node. A step that has to leave its queue, perhaps for another node, goes back to `run`."""
+    """Keeps this node's queues of steps, and runs their steps under leases. A step that has to leave its queue, perhaps for
+    another node, goes back to `run`.
+    """
 
     def __init__(
         self,
@@ -74,9 +74,10 @@ class Leaseholder(NodeProtocol):
         proposers = Proposers(shared, keys, run, resolve)
         short_cut = ShortCut(shared, proposers)
         self._means = Means(shared, keys, short_cut, FastPath(shared, keys, short_cut), proposers, self._end_attempt)
-        self.by_name: dict[bytes, KeyQueue] = {}  # The key is the row key of the lease.
+        self.by_name: dict[bytes, KeyQueue] = {}  # the queues, by the row key of their lease
         self._deadlines = QueueTimers(shared, self.by_name, keys).deadlines
-        self._kept: dict[bytes, tuple[KeyQueue, float]] = {}  # These have a lease and no steps, since that time.
+        # The queues that keep a lease without steps, and since when.
+        self._kept: dict[bytes, tuple[KeyQueue, float]] = {}
         self._kept_deadlines = self._timers.watch(self._kept, KEPT_MS, self._check_kept)
 
     def open(self, name: bytes, slot: int, row_key: bytes, bucket: Bucket, first: Waiting, is_wide: bool) -> None:
@@ -94,7 +95,9 @@ class Leaseholder(NodeProtocol):
             self._leases.acquire(lease, first.level)
 
     def join(self, queue: KeyQueue, waiting: Waiting, is_wide: bool) -> None:
-        """Adds a step to a queue that exists."""
+        """Adds a step to the existing queue of its key or group. If the queue has kept its lease and is idle, an attempt
+        follows.
+        """
         if type(step := waiting.step) is StepWithReceipt and step.step.name == BUNDLE:
             self._bundling.note_contended(queue.row_key)
         queue.add(waiting, is_wide)
@@ -109,19 +112,21 @@ class Leaseholder(NodeProtocol):
         return name in self.by_name and not self.by_name[name].lease.owners
 
     def has_step_from(self, until_ms: float) -> bool:
-        """Returns whether a step that had arrived by then is unanswered."""
+        """Returns whether any step that arrived by the time `until_ms` is still unanswered, or any operation waits for a lock."""
         firsts = (each for queue in self.by_name.values() for each in (queue.running or queue.waiting)[:1])
         return self._locked.has_waiting or any(each.arrived_ms <= until_ms for each in firsts)
 
     def has_step_on(self, name: bytes, until_ms: float) -> bool:
-        """Returns the same for one key or group."""
+        """Returns whether a step on this key or group that arrived by the time `until_ms` is still unanswered."""
         queue = self.by_name.get(name)
         return queue is not None and any(each.arrived_ms <= until_ms for each in chain(queue.running, queue.waiting))
 
     # -- getting the lease
 
     def _begin(self, queue: KeyQueue) -> None:
-        """Asks for the next lease of a queue that has none. Without steps, or on a node that is no owner, the queue ends."""
+        """Asks for the next lease of a queue that holds none. If no step waits, or this node no longer owns the key, it
+        removes the queue instead, and routes any remaining steps anew.
+        """
         queue.keep(0)
         is_owner = self._me in self._topology.serving[queue.slot] and queue.row_key[:BUCKET_BYTES] in self._live
         if queue.waiting and is_owner:
@@ -132,7 +137,9 @@ class Leaseholder(NodeProtocol):
             self._run(each.key, each.step, each.asked, each.sink, each.index, queue.bucket)
 
     def _ask_owners(self, queue: KeyQueue) -> None:
-        """Asks a majority for the lease, unless a read-only check may do without one."""
+        """Asks a majority for the lease that the queue's first step needs. A step that only reads a group first tries a
+        read-only check without a lease. While a script lists the bucket's keys, the request may be put off.
+        """
         # hot path
         first = queue.waiting[0]
         if queue.is_wide and queue.needs == NOTHING and first.step.only_reads:
@@ -144,7 +151,9 @@ class Leaseholder(NodeProtocol):
             self._leases.acquire(queue.lease, first.level, False, self._prepare_for(queue, first))
 
     def _prepare_for(self, queue: KeyQueue, first: Waiting) -> Prepare | None:
-        """Returns the Paxos prepare that travels with the request, if the first step needs agreement on one key."""
+        """Returns the Paxos prepare to send with the request for the lease, if the first step needs agreement on a single
+        key. Otherwise it returns None.
+        """
         # hot path
         step = first.step
         bucket = queue.bucket
@@ -156,9 +165,10 @@ class Leaseholder(NodeProtocol):
         return Prepare(first.key, bucket.row_key(first.key), settled, first.level.synced, receipt)
 
     def _is_kept_back(self, queue: KeyQueue) -> bool:
-        """Returns whether the steps wait for a script that lists keys (R17).
+        """Returns whether the queue's steps should wait for a script that lists the keys of their bucket (R17).
 
-        That script may need any decision to end, and must cost no step its deadline.
+        They do not once half a request timeout has passed, nor if that script may need one of them, such as a decision, in
+        order to end.
         """
         now_ms = self._now.now_ms
         has_time = now_ms - queue.waiting[0].arrived_ms < self._config.request_timeout_ms / 2
@@ -166,7 +176,9 @@ class Leaseholder(NodeProtocol):
         return has_time and not is_needed and self._keys.acceptor.phantoms.keeps_back(queue.row_key, now_ms)
 
     def _try_without_grants(self, queue: KeyQueue) -> None:
-        """Begins an attempt without grants at the end of the turn, if all its steps only read, and no step is open."""
+        """Begins an attempt without a lease at the end of the turn, if all waiting steps only read and no step is open on the
+        group. Otherwise it asks for the lease as usual.
+        """
         keys = self._keys
         lease = queue.lease
 
@@ -188,7 +200,9 @@ class Leaseholder(NodeProtocol):
     # -- attempts
 
     def _begin_attempt(self, lease: Lease, is_granted: bool = True) -> None:
-        """Begins an attempt with the first steps. If the lease was not granted, it asks again."""
+        """Begins an attempt with the first steps of the lease's queue. If the lease was not granted, it asks for the lease
+        again.
+        """
         # hot path
         queue = self.by_name[lease.row_key]
         if lease.was_queued:
@@ -231,7 +245,9 @@ class Leaseholder(NodeProtocol):
             del self.by_name[queue.row_key]
 
     def _fail(self, queue: KeyQueue, steps: list[Waiting], ending: Ending, failure: Failure) -> None:
-        """Answers steps whose read or write has failed, or passes them on."""
+        """Handles the steps of an attempt that has failed. An unknown outcome starts an inquiry. If this owner is too far
+        behind, its own steps are forwarded to another owner. Otherwise the steps get the failure.
+        """
         if queue.lease.level.synced and type(failure) in (QuorumNotReached, ReadNotAnswered):
             assert isinstance(failure, QuorumNotReached)
             failure = NoMajority(failure.needed, failure.acknowledged)
@@ -263,7 +279,9 @@ class Leaseholder(NodeProtocol):
             self._kept_deadlines.note_new()
 
     def _use_kept_lease(self, queue: KeyQueue) -> None:
-        """Begins the next attempt at the end of the turn, so that all steps of the turn share it."""
+        """Begins the next attempt under a kept lease at the end of the turn, so that all steps of the turn share it. If the
+        lease cannot serve them any more, it is released and asked for anew.
+        """
         lease = queue.lease
 
         def go_on() -> None:
@@ -278,7 +296,9 @@ class Leaseholder(NodeProtocol):
         self._keys.acceptor.after_log(go_on)
 
     def give_up_lease(self, name: bytes) -> None:
-        """Releases a kept lease that another node wants: now, or after the present attempt."""
+        """Stops keeping the lease of a grouped bucket. It is released at once if it is idle, and otherwise after the present
+        attempt.
+        """
         if (queue := self.by_name.get(name)) is not None:
             queue.lease.keep(False)
             if self._kept.pop(name, None) is not None:

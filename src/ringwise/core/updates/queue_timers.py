@@ -21,6 +21,8 @@ KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing wa
 
 
 class QueueTimers(NodeProtocol):
+    """Renews the leases of this node's queues, and enforces the deadlines of their steps."""
+
     def __init__(self, shared: SharedState, queues: dict[bytes, KeyQueue], keys: LeasedKeys) -> None:
         super().__init__(shared)
         self._keys = keys
@@ -29,7 +31,9 @@ class QueueTimers(NodeProtocol):
         self.deadlines = self._timers.watch(queues, self._renewal_ms, self._check)
 
     def _check(self, queue: KeyQueue) -> float:
-        """Does what is due for a queue, and returns when it has to be checked again."""
+        """Renews a queue's lease if that is due, and refuses its steps that have waited too long. Returns when to check the
+        queue next.
+        """
         now_ms = self._now.now_ms
         renewal_ms = self._renewal_ms
         lease = queue.lease
@@ -50,7 +54,9 @@ class QueueTimers(NodeProtocol):
         return min(due_ms, now_ms + self._progress_ms, self._timers.first(usual_deadline_ms), *deadlines_ms)
 
     def _wait_for_progress(self, queue: KeyQueue, waited_ms: float) -> None:
-        """Gives the waiting steps more time while the steps of other nodes follow each other, as behind a long step."""
+        """Extends the deadlines of a queue's waiting steps if they wait behind another leaseholder, and again while steps of
+        other nodes keep changing the key, for up to QUEUED_TIMEOUTS request timeouts.
+        """
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms
         if timeout_ms / 2 < waited_ms and self._keys.leases.is_queued(queue.lease):
@@ -72,9 +78,10 @@ class QueueTimers(NodeProtocol):
             each.sink.failed(each.index, too_few(len(queue.lease.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
 
     def _refuse_abandoned(self, queue: KeyQueue) -> None:
-        """Refuses the abandoned steps (R22).
+        """Refuses the waiting steps that their clients may have given up (R22).
 
-        A slow node waits for longer than the sender of a step. This way it answers in time, and the sender may ask again.
+        A slow node would wait for longer than the sender of a step does. This way it answers in time, and the sender may ask
+        again.
         """
         abandoned = [each for each in queue.waiting if each.is_abandoned()]
         queue.drop(abandoned)

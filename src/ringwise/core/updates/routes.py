@@ -37,9 +37,8 @@ class Finding(IntEnum):
     ON_DISK = 3  # This node's record is not in memory.
     LINEARIZABLE = 4  # An owner has a linearizable record.
     EVICTED = 5  # An owner may have evicted the key, and all owners can be asked (S7).
-    WERE_EQUAL = (
-        6  # All have told this node's checksum, but that is no read: a step arrived later, or the level needs more.
-    )
+    # All have told this node's checksum, but that is no read: a step arrived later, or the level needs more.
+    WERE_EQUAL = 6
     DIFFERENT = 7
 
 
@@ -64,6 +63,6 @@ _ROUTES = {
 
 
 def choose_route(need: Need, finding: Finding) -> Route:
-    """Returns the route for these facts."""
+    """Returns how steps with this need run, given what the grants have shown about their key."""
     # hot path
     return _ROUTES[finding][need]

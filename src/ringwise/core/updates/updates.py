@@ -69,9 +69,10 @@ class Updates(NodeProtocol):
         bucket: Bucket | None = None,
         arrived_ms: float = 0.0,
     ) -> None:
-        """Runs a step, in the default bucket if none is given. The sink gets `updated`, or `replied` for a step of commands.
+        """Queues a step for its key, or forwards it if this node is no owner. Without a bucket, the default one is used. The
+        sink later gets `updated`, `replied` for a step of commands, or `failed`.
 
-        `arrived_ms` is given for a step that has waited for a lock or for the disk.
+        `arrived_ms` is the time of the first arrival of a step that has waited for a lock or for the disk.
         """
         # hot path
         bucket = bucket or self._buckets.home
@@ -125,7 +126,9 @@ class Updates(NodeProtocol):
                 self.leaseholder.join(queue, waiting, is_wide)
 
     def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
-        """Lets a step wait while a transaction has locked its group (R20). Returns False if the step can run now."""
+        """Returns False if a step can run now. Returns True if a transaction has locked its group, so that the step runs when
+        the lock ends (R20), or if it was refused because too many wait.
+        """
         step = waiting.step
         slot = bucket.slot_of(waiting.key)
         if step.name in PASS_LOCKS:

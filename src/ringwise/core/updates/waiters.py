@@ -41,6 +41,8 @@ Wanted: TypeAlias = tuple[int, bytes, str]  # slot, row key, and the role of the
 
 
 class Waiter(Protocol):
+    """A blocked command, such as a BLPOP or an XREAD."""
+
     keys: list[bytes]
     has_tried: bool
 
@@ -48,17 +50,21 @@ class Waiter(Protocol):
     def bucket(self) -> Bucket: ...
 
     def roles(self) -> Sequence[str]:
-        """For each key: the content type of the collection, or what is wanted of a stream (core/data/types/or_stream.py)."""
+        """Returns what the command waits for in each of its keys: the content type of a collection, or the wanted entries of
+        a stream (core/data/types/or_stream.py).
+        """
 
     def wake(self) -> None:
-        """One of its keys may have a member now."""
+        """Tells the command to try again, because one of its keys may have a member now."""
 
 
 @dataclass(eq=False, slots=True)
 class _Line:
+    """This node's blocked commands that wait for the same thing in one key, in their order."""
+
     wanted: Wanted
     owners: Sequence[NodeId]
-    told: Line  # what they have
+    told: Line  # the line as the owners last heard of it
     waiters: dict[Waiter, int] = field(default_factory=dict)  # with their tickets
     is_quiet: bool = False
     woken_ms: float = -1.0
@@ -75,17 +81,17 @@ class _Place(Struct):
 
 
 class _Question(Struct):
-    """For a waiter behind `$`."""
+    """Asks the owners whether some streams still end where their lines wait, for a reader that waits behind `$`."""
 
     lines: list[_Line]
     then: Callable[[bool], None]
     until_ms: float
-    owners: set[tuple[NodeId, ...]]  # of each line
+    owners: set[tuple[NodeId, ...]]  # the owners of each line
     agreed: set[NodeId] = set()
 
 
 class Waiters(NodeProtocol):
-    """The waiters of this node."""
+    """Keeps the blocked commands of this node in a line for each key, and tells the owners of the keys about these lines."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -93,8 +99,8 @@ class Waiters(NodeProtocol):
         self._lines: dict[Wanted, _Line] = {}
         self.untold: dict[_Line, None] = {}  # lines that have changed in this turn
         self._vacant: dict[_Line, float] = {}  # quiet lines without a waiter, and since when
-        self._digests: dict[NodeId, int] = {}  # of what each other owner was told
-        self._asked: dict[NodeId, int] = {}  # the digests that they have yet to agree to
+        self._digests: dict[NodeId, int] = {}  # by owner: the digest of the lines that it was told
+        self._asked: dict[NodeId, int] = {}  # by owner: the digest that it has not confirmed yet
         self._agreed: set[NodeId] = {self._peers.me}
         self._quiet_readers: dict[bytes, _Line] = {}  # by row key: a quiet line for all entries of its stream
         self._questions: dict[int, _Question] = {}
@@ -111,7 +117,9 @@ class Waiters(NodeProtocol):
         self._enter(waiter, lines, ticket)
 
     def add_if_quiet(self, waiter: Waiter) -> bool:
-        """Adds a newcomer that need not try, because the owners would have told of any change of its keys."""
+        """Adds a new blocked command without a first try, and returns True, if the lines of all its keys are quiet: the
+        owners would have reported any change of those keys. Otherwise it adds nothing, and returns False.
+        """
         lines = []
         for wanted in _wanted_by(waiter):
             line = self._lines.get(wanted)
@@ -122,7 +130,12 @@ class Waiters(NodeProtocol):
         return True
 
     def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
-        """The same behind `$`. In a later turn, `then` gets its roles, or None if it has to try after all."""
+        """Adds a new reader that waits behind `$`, the end of its streams, without a first try, if all its keys have quiet
+        lines. Returns whether it did.
+
+        It asks the owners whether the streams still end where those lines wait. In a later turn, `then` gets what the reader
+        waits for in each key, or None if it has to try after all.
+        """
         heads = waiter.bucket.heads
         readers = self._quiet_readers
         lines = [line for key in waiter.keys if (line := readers.get(heads[len(key)] + key))]
@@ -180,11 +193,15 @@ class Waiters(NodeProtocol):
                 self._vacant[line] = now_ms
 
     def _is_watched(self, line: _Line) -> bool:
-        """Whether most owners have the line. The one that coordinates a plain SET does not look for waiters."""
+        """Returns whether a majority of the key's owners, and at least two, have confirmed that they know the line. One owner
+        is not enough, because the owner that coordinates a plain SET does not look for waiters.
+        """
         return len(self._agreed.intersection(line.owners)) > max(1, len(line.owners) // 2)
 
     def is_late(self, waiter: Waiter) -> bool:
-        """Whether this node owns a key of a newcomer, and all its members are for earlier waiters."""
+        """Returns whether a new command has to queue behind earlier waiters: this node owns one of its keys, and all members
+        of that key are needed for commands that wait already.
+        """
         return bool(self._owned.heard) and any(self._owned.is_spoken_for(*each) for each in _wanted_by(waiter))
 
     # -- owners
@@ -198,7 +215,9 @@ class Waiters(NodeProtocol):
         self._wake(message.lines)
 
     def _wake(self, woken: list[Line]) -> None:
-        """Each owner sends it, so the later ones may name a ticket that was served already."""
+        """Wakes the commands that an owner has named for these lines. Every owner sends the same wake-up, so one whose ticket
+        was served already is ignored.
+        """
         for slot, row_key, role, ticket, _ in woken:
             if (line := self._lines.get((slot, row_key, role))) is None:
                 continue
@@ -243,7 +262,9 @@ class Waiters(NodeProtocol):
         self._timer.at(self._review_ms)
 
     def _compare(self) -> None:
-        """Tells all lines to the owners that have not agreed to the last digest, and sends the next one."""
+        """Sends each owner the digest of this node's lines. An owner that has not confirmed the previous digest first gets
+        all its lines again.
+        """
         self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
         doubtful = self._asked.keys() & self._digests
         self._asked = dict(self._digests)
@@ -260,7 +281,9 @@ class Waiters(NodeProtocol):
     # -- turns
 
     def seal(self) -> None:
-        """Tells the owners of the lines that have changed, and wakes the first waiter of each key that has."""
+        """Tells the owners which lines have changed in this turn, and wakes the waiters of the keys that have changed at this
+        node.
+        """
         if self.untold:
             self._tell()
         if self.changed:
@@ -282,7 +305,9 @@ class Waiters(NodeProtocol):
         return min([self._review_ms if self._lines else inf, *(each.until_ms for each in self._questions.values())])
 
     def _line_up_anew(self) -> None:
-        """Keys may have other owners, or other row keys."""
+        """Rebuilds all lines after a change of topology, because keys may have other owners or other row keys. The waiters
+        keep their tickets, and those of a dropped bucket are woken.
+        """
         places = self._places
         self._places = {}
         for line in self._lines.values():
