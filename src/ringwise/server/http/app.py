@@ -50,9 +50,10 @@ class Match:
 
 
 class App:
-    """The routes of one node.
+    """Serves the HTTP routes of one node.
 
-    `why_not` returns why the node should get no requests now, None if it should; `metrics` returns the text for Prometheus.
+    `why_not` returns the reason why the node should get no requests now, or None if it is ready. `metrics` returns the text
+    for Prometheus.
     """
 
     def __init__(
@@ -90,7 +91,9 @@ class App:
                 methods[method] = route, handlers[route.name]
 
     def match(self, method: str, target: str, headers: Mapping[str, str]) -> Match:
-        """The route of a request, from its head; raises Refusal."""
+        """Finds the route and the handler of a request before its body is read. Raises Refusal if the path or the method is
+        unknown, or if the query or the announced body is invalid.
+        """
         path, _, query = _origin_form(target).partition("#")[0].partition("?")
         bucket, inner = _bucket_of(path)
         if inner.startswith(KEYS + "/"):
@@ -110,7 +113,9 @@ class App:
         return Match(request, *methods[method], _body_limit(request, self._operations.node.config))
 
     async def answer(self, match: Match, rights: Rights, has_given_up: Callable[[], bool] = lambda: False) -> Answer:
-        """The answer to a request of a user. Its body, if it has one, has been read."""
+        """Runs the handler of a request with the rights of its user, and returns the answer. A failure becomes an error
+        answer. The caller must have read the body into the request.
+        """
         try:
             operations = self._operations.for_request(match.request.bucket, rights, has_given_up)
             check_parameters(match.request, match.route.parameters)
@@ -127,12 +132,15 @@ class App:
         return Answer(200, self._metrics(), METRICS_TYPE)
 
     def why_not_ready(self) -> str | None:
-        """Why this node should get no requests now, None if it should."""
+        """Returns the reason why this node should get no requests now, or None if it is ready."""
         return self._why_not() or self._operations.node.readiness.why_not()
 
     async def _ready(
         self, why_not: Callable[[Readiness], str | None], operations: Operations, _request: Request
     ) -> Answer:
+        """Answers a readiness probe with 200, or raises Refusal (503) with the reason why the node is not ready. `why_not` is
+        the check of this probe.
+        """
         reason = self._why_not() or why_not(operations.node.readiness)
         if reason is not None:
             raise Refusal(503, "not_ready", reason, {"Retry-After": str(RETRY_SOON_S)})
@@ -162,7 +170,9 @@ FALLBACK_HEADER = "X-Ringwise-Stand-In"  # "1": a fallback node counted towards 
 
 
 def _bucket_of(path: str) -> tuple[str, str]:
-    """The bucket that a path names, and the path without it: /api/v1/buckets/{bucket}/kv/… is /api/v1/kv/…"""
+    """Returns the bucket that a path names ("" if none), and the path without the bucket. For example,
+    /api/v1/buckets/shop/kv/a gives "shop" and /api/v1/kv/a.
+    """
     if not path.startswith(BUCKETS + "/"):
         return "", path
     name, _, rest = path[len(BUCKETS) + 1 :].partition("/")
@@ -171,7 +181,7 @@ def _bucket_of(path: str) -> tuple[str, str]:
 
 
 def _origin_form(target: str) -> str:
-    """Clients of a proxy send the whole URL; only its path matters."""
+    """Returns the target of a request without its scheme and host. Clients of a proxy send the whole URL."""
     if target.startswith("/") or "://" not in target:
         return target
     _, _, behind = target.partition("://")
@@ -179,8 +189,9 @@ def _origin_form(target: str) -> str:
 
 
 def _body_limit(request: Request, config: NodeConfig) -> int | None:
-    """The largest body of a request, in bytes, None if it has none; raises Refusal if the head announces another
-    kind of body."""
+    """Returns how many bytes the body of a request may have, or None if its method takes no body. Raises Refusal if the
+    headers announce no body, a larger one, or an unsupported type or encoding.
+    """
     if request.method not in ("PUT", "POST"):
         return None
     name = request.header("Content-Type").partition(";")[0].strip().lower()

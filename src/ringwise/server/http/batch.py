@@ -1,6 +1,6 @@
 """Reads or writes of many keys in one request, each with a result of its own, in the order of the request.
 
-No transactions: some keys may be written and others refused, as their results say.
+A batch is not a transaction: some keys may be written and others refused, as their results say.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ringwise.server.http.parse import level_of
 from ringwise.server.http.values import batch_key, get_batch, json_write, key_json, put_batch
 
 BODY_BYTES_MAX = 4 * 1024 * 1024  # parsed in one piece, in some ten milliseconds
-# Encoded in one piece, too. The result of a key that does not fit says to read it again by itself.
+# The answer is encoded in one piece, too. A key that does not fit gets an error that says to read it again.
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
 
 
@@ -54,7 +54,9 @@ async def batch_get(operations: Operations, request: Request) -> Answer:
 async def _result(
     key: bytes, outcome: Outcome, reply_to: Callable[[bytes], Awaitable[tuple[Mapping[str, object], int]]]
 ) -> dict[str, object]:
-    """The fields of bodies.Result, and those of a single reply: `reply_to` makes that of a record, with its status."""
+    """Returns the JSON result for one key of a batch: the key, an HTTP status, and the fields of the reply or of the error.
+    `reply_to` turns the key's record into a reply and its status.
+    """
     try:
         reply, status = await reply_to(record_of(outcome))
     except (Refusal, Failure) as error:
@@ -69,7 +71,9 @@ def _key_of(named: str | KeyBase64, config: NodeConfig) -> bytes:
 
 
 async def batch_put(operations: Operations, request: Request) -> Answer:
-    """If one item cannot be read, the whole batch is refused before anything is written."""
+    """Writes the items of a batch, and answers with a result for each. If one item is invalid, the whole batch is refused
+    before anything is written.
+    """
     level = level_of(request, operations.node)
     items = put_batch(request.body)
     _check_count(len(items), "items")
@@ -87,6 +91,9 @@ async def batch_put(operations: Operations, request: Request) -> Answer:
 
 
 def _write(operations: Operations, index: int, item: Item) -> tuple[bytes, Write]:
+    """Returns the key and the write that an item of a batch asks for. Raises Refusal, with the item's index, if the item is
+    invalid.
+    """
     config = operations.node.config
     try:
         key = batch_key(item.key, item.key_base64, config)

@@ -16,11 +16,13 @@ TOKEN_PATTERN = "^[A-Za-z0-9_-]{20,}$"
 TTL_S_MAX = 10_000_000_000  # some 300 years; what is longer is a mistake in the unit
 LIST_LIMIT = 100
 LIST_LIMIT_MAX = 1000
-CURSOR_MAX = 2**63 - 1  # that a request may have; those in replies are below 2^53 (core/data/keys.py)
+CURSOR_MAX = 2**63 - 1  # in a request; the cursors in replies are below 2^53 (core/data/keys.py)
 
 
 def _meta(description: str = "", **schema: Any) -> Meta:
-    """For the document only. Handlers check the limits in `schema` themselves: their errors explain more than a decoder's."""
+    """Returns the annotation that describes a field in the OpenAPI document. The decoder does not enforce the limits in
+    `schema`. Handlers check them, because their errors explain more.
+    """
     return Meta(description=description or None, extra_json_schema=schema)
 
 

@@ -62,6 +62,9 @@ SCANS_MAX = 8
 
 
 async def put(operations: Operations, request: Request) -> Answer:
+    """Writes the value of a PUT request, and answers with the new version and its ETag. With If-Match or If-None-Match, the
+    write is conditional.
+    """
     config = operations.node.config
     key = key_of(request.key, config)
     level = level_of(request, operations.node)
@@ -75,8 +78,10 @@ async def put(operations: Operations, request: Request) -> Answer:
 
 
 async def _with_conditions(operations: Operations, request: Request, key: bytes, write: Write, level: Level) -> Write:
-    """The write, to be refused if the key is no longer as If-Match and If-None-Match want it (RFC 9110, 13.1). Raises Refusal if
-    it is not so now."""
+    """Reads the key, checks If-Match and If-None-Match against its ETag (RFC 9110, 13.1), and returns a copy of the write
+    that fails if the key changes after this read. Raises Refusal if a condition is not met, or if the write already has a
+    context.
+    """
     if write.context is not None:
         raise Refusal(409, "bad_context", "send the context of a read, or If-Match with its ETag, but not both")
     record = await operations.get(key, level)
@@ -91,7 +96,9 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
 
 
 def written(operations: Operations, record: bytes, key: bytes, write: Write) -> Written:
-    """The state after a write. It has a context only if there are no siblings: the client has not seen these."""
+    """Returns the JSON reply to a write, given the record that the write left. If the key has several siblings, the reply has
+    no context, because the client has not seen them all.
+    """
     siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     own = next((each for each in siblings if _CONTENT(each) == _CONTENT(write)), versions.newest(record))
     assert own is not None, "a write leaves a version"
@@ -105,6 +112,9 @@ def written(operations: Operations, record: bytes, key: bytes, write: Write) -> 
 
 
 async def get(operations: Operations, request: Request) -> Answer:
+    """Reads a key, and answers with its versions as JSON, or with its only value as the raw body if the client asks for that.
+    The answer is 304 if If-None-Match has the current ETag.
+    """
     config = operations.node.config
     key = key_of(request.key, config)
     raw = flag_of(request, "raw")
@@ -123,7 +133,9 @@ async def get(operations: Operations, request: Request) -> Answer:
 
 
 async def visible(operations: Operations, record: bytes, key: bytes, level: Level) -> tuple[list[Sibling], Seen]:
-    """The versions that a reader of this record sees; raises Refusal if there are none."""
+    """Returns the live versions of a record, and the context and vector clock that a client gets with them. Raises Refusal
+    (404) if the record has no live version.
+    """
     record, siblings = await operations.with_members(key, record, level)
     if not siblings:
         raise Refusal(404, "not_found", "there is no such key, or it has expired")
@@ -133,7 +145,7 @@ async def visible(operations: Operations, record: bytes, key: bytes, level: Leve
 
 
 def as_json(siblings: list[Sibling], seen: Seen, wall_ms: int) -> tuple[Found | Conflict, int]:
-    """The body and the status."""
+    """Returns the JSON body and the HTTP status for a read: 200 with the only version, or 300 with all siblings."""
     versions_ = [version_json(sibling, wall_ms) for sibling in siblings]
     if len(versions_) > 1:
         return {"siblings": versions_, **seen}, 300
@@ -141,13 +153,17 @@ def as_json(siblings: list[Sibling], seen: Seen, wall_ms: int) -> tuple[Found | 
 
 
 def etag_of(siblings: list[Sibling]) -> str:
-    """Weak, since JSON and raw answers share it, and since the time to live in them changes without a new version."""
+    """Returns the ETag of a key with these versions. The ETag is weak, because JSON and raw answers share it, and because the
+    time to live in an answer changes without a new version.
+    """
     names = ",".join(_tag(sibling) for sibling in siblings)
     return f'W/"{names if len(siblings) == 1 else xxh3_64_hexdigest(names.encode())}"'
 
 
 def _tag(sibling: Sibling) -> str:
-    """A small collection that loses a member keeps its newest version, so its tag includes a hash of the contents."""
+    """Returns the text that stands for one version in an ETag. For a small collection it includes a hash of the contents,
+    because the removal of a member does not change the name of the newest version.
+    """
     name = version_name(sibling)
     if is_of_large_collection(sibling):
         return name
@@ -155,6 +171,9 @@ def _tag(sibling: Sibling) -> str:
 
 
 def _raw(sibling: Sibling, request: Request, headers: dict[str, str], wall_ms: int, *, forced: bool) -> Answer:
+    """Returns an answer whose body is the value itself, with its metadata in headers. Raises Refusal (406) if the client does
+    not accept the value's type, unless `forced` is set.
+    """
     kind = sibling.content_type or OCTETS
     accept = request.header("Accept")
     if not (forced or accepts(accept, kind) or accepts(accept, OCTETS)):
@@ -172,7 +191,9 @@ def _raw(sibling: Sibling, request: Request, headers: dict[str, str], wall_ms: i
 
 
 async def delete(operations: Operations, request: Request) -> Answer:
-    """As RW.DEL: without a context it deletes what a read at this level returns."""
+    """Deletes a key, as RW.DEL does, and answers with 204. With a context, it deletes the versions that the context covers.
+    Without a context, it deletes what a read at the request's level returns.
+    """
     config = operations.node.config
     key = key_of(request.key, config)
     level = level_of(request, operations.node)
@@ -186,7 +207,9 @@ async def delete(operations: Operations, request: Request) -> Answer:
 
 
 async def listing(operations: Operations, request: Request) -> Answer:
-    """Keys in the order of the cursor, which is a position in the key space; no node stores a state for it."""
+    """Answers with one page of the keys that have the requested prefix, and the cursor of the next page. A cursor is a
+    position in the key space, so no node keeps state between pages.
+    """
     level = level_of(request, operations.node)
     cursor = natural_of(text_of(request, "cursor", "0"), "cursor", CURSOR_MAX)
     limit = natural_of(text_of(request, "limit", str(LIST_LIMIT)), "limit", LIST_LIMIT_MAX, 1)
@@ -199,7 +222,9 @@ async def listing(operations: Operations, request: Request) -> Answer:
 async def _keys(
     operations: Operations, cursor: int, limit: int, prefix: bytes, level: Level
 ) -> tuple[list[ListedKey], int]:
-    """A page may have fewer keys than the limit, or a few more of one position, which no cursor can separate."""
+    """Scans from a cursor, and returns the live keys with the prefix, and the next cursor (0 at the end). The page may have
+    fewer than `limit` keys. It may also have a few more, because a cursor cannot separate keys at the same position.
+    """
     keys: list[ListedKey] = []
     reached = -1
     for number in range(SCANS_MAX):

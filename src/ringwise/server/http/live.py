@@ -19,7 +19,7 @@ from ringwise.wire.replies import json_value
 # Returns the state of the whole cluster as JSON, as the viewer with these rights and this password may see it. Raises Refusal.
 Overview: TypeAlias = Callable[[Rights, str | None], Awaitable[bytes]]
 
-_OF_OVERVIEW = b"INFO", b"CONFIG GET rw.replicas", b"CLUSTER NODES"  # it asks the members with these, as its viewer
+_OF_OVERVIEW = b"INFO", b"CONFIG GET rw.replicas", b"CLUSTER NODES"  # what the overview asks the members, as its viewer
 
 LIVE_ROUTES = (
     Route("live", "GET", "/live", "The live page", {}),
@@ -57,7 +57,7 @@ async def cluster(overview: Overview | None, operations: Operations, request: Re
 
 
 async def key(operations: Operations, request: Request) -> Answer:
-    """Unlike a read, it repairs nothing."""
+    """Answers with each owner's copy of a key, as RW.EXPLAIN does. Unlike a read, it repairs nothing."""
     operations = operations.for_request(text_of(request, "bucket", ""))
     node = operations.node
     explanation = await operations.explain(checked_key(request.query.get("key", b""), node.config))

@@ -13,7 +13,9 @@ OPEN_PATHS = ("/health", "/ready", "/ready/rollout", "/quorum")
 
 
 def credentials_of(headers: Mapping[str, str]) -> tuple[bytes, bytes] | None:
-    """User and password; None if the request has none. Raises Refusal if they cannot be read."""
+    """Returns the user and the password in the Authorization header, or None without that header. A bearer token is the
+    password of the default user. Raises Refusal if the header is malformed.
+    """
     text = headers.get("Authorization", "")
     if not text:
         return None
@@ -31,5 +33,5 @@ def credentials_of(headers: Mapping[str, str]) -> tuple[bytes, bytes] | None:
 
 
 def unauthorized(message: str) -> Refusal:
-    """401, which makes a browser ask for the password."""
+    """Returns a refusal with status 401, which makes a browser ask for the password."""
     return Refusal(401, "unauthorized", message, {"WWW-Authenticate": 'Basic realm="Ringwise", charset="UTF-8"'})

@@ -40,7 +40,9 @@ RETRY_RESTART_S = 30  # for failures that only a restart of this node ends
 
 @dataclass(slots=True)
 class Request:
-    """`headers` ignore letter case. `body` is read after the route and its limit are known."""
+    """An HTTP request as handlers see it. `headers` ignore letter case. `body` is filled in after the route and its size
+    limit are known.
+    """
 
     method: str
     path: str  # as sent, percent-encoded
@@ -91,7 +93,8 @@ def json_answer(value: object, status: int = 200, headers: dict[str, str] | None
     return Answer(status, msgspec.json.encode(value) + b"\n", JSON, headers or {})
 
 
-# By the code of the Redis error, since a relayed failure (R1) has no more: status, error, seconds until a retry makes sense.
+# The status, the error, and the seconds until a retry makes sense, by the code of the Redis error. The code is the key, because
+# a failure that another node has relayed has lost its class (R1).
 _BY_CODE = {
     "NOQUORUM": (503, "quorum_not_reached", RETRY_SOON_S),
     "TRYAGAIN": (503, "overloaded", RETRY_SOON_S),
@@ -118,7 +121,7 @@ _BY_KIND: list[tuple[type[Failure], int, str]] = [
 
 
 def refusal_of(failure: Failure | Refusal) -> Refusal:
-    """The answer to a request that failed."""
+    """Translates a failure of the node into a Refusal with the matching HTTP status. A Refusal is returned unchanged."""
     if isinstance(failure, Refusal):
         return failure
     if failure.code == UnknownOutcome.code or (isinstance(failure, Relayed) and failure.unknown):

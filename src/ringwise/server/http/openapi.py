@@ -51,7 +51,7 @@ _ERROR_HEADERS = {405: ("Allow",), 503: ("Retry-After",)}
 
 
 def document(config: NodeConfig, owners_max: int) -> _Schema:
-    """The document of a node with these limits, where keys have up to `owners_max` owners."""
+    """Returns the OpenAPI document of a node with the limits in `config`, whose keys have up to `owners_max` owners."""
     schemas = _schemas(config)
     query = schemas.pop("Query")["properties"]
     paths: _Schema = {}
@@ -83,7 +83,7 @@ def document(config: NodeConfig, owners_max: int) -> _Schema:
 
 
 def _schemas(config: NodeConfig) -> _Schema:
-    """By the names of the types."""
+    """Returns the JSON schemas of all bodies, of the query and of keys, by the names of their types."""
     types: set[Any] = {Error, Query, Result}
     for route in ROUTES:
         for body in (route.body, *(body for _, body in route.replies.values())):
@@ -149,7 +149,7 @@ def _error(status: int) -> _Schema:
 
 
 def _head(get: _Schema) -> _Schema:
-    """As GET, without the bodies."""
+    """Returns the OpenAPI operation for HEAD, which is the given GET operation without the bodies of its responses."""
     responses = {}
     for status, reply in get["responses"].items():
         described = _error(int(status)) if "$ref" in reply else reply
@@ -168,7 +168,9 @@ def _in_bucket(operation: _Schema) -> _Schema:
 
 
 def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schema:
-    """Those in paths and headers."""
+    """Returns the OpenAPI descriptions of the parameters in paths and headers, by name. `context` is the schema of a context
+    token.
+    """
     levels = "eventual (which is one), quorum, strong, all, linearizable, or a level for data centres"
     count = {"enum": [str(number) for number in range(1, owners_max + 1)]}
     key = f"1 to {config.key_bytes_max} bytes, percent-encoded; slashes need no encoding"

@@ -14,7 +14,9 @@ PAGE = files(__package__).joinpath("page.html").read_bytes()
 
 
 def headers_of(page: bytes) -> dict[str, str]:
-    """The headers for a page with one script and one style."""
+    """Returns the security headers for an HTML page with one inline script and one inline style. They allow these two by
+    their hashes, and no others.
+    """
 
     def hash_of(tag: bytes) -> str:
         element = re.search(b"<%b>(.*?)</%b>" % (tag, tag), page, re.DOTALL)

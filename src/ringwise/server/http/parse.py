@@ -31,7 +31,7 @@ _CONDITIONS = ("If-Match", "If-None-Match")  # on the ETag
 
 
 def percent_decoded(text: str) -> bytes:
-    """The bytes that percent-encoding stands for."""
+    """Decodes a percent-encoded text into bytes. Raises Refusal if a % is not followed by two hexadecimal digits."""
     raw = text.encode("utf-8", "surrogateescape")
     if _BROKEN.search(raw):
         raise Refusal(
@@ -41,7 +41,9 @@ def percent_decoded(text: str) -> bytes:
 
 
 def query_of(text: str) -> dict[str, bytes]:
-    """The parameters of a query, each at most once; `+` is a space, as in forms."""
+    """Parses a query string into its decoded parameters. A `+` is a space, as in forms. Raises Refusal if a parameter occurs
+    twice.
+    """
     parameters: dict[str, bytes] = {}
     for pair in text.split("&") if text else []:
         name, _, value = pair.replace("+", " ").partition("=")
@@ -53,7 +55,7 @@ def query_of(text: str) -> dict[str, bytes]:
 
 
 def key_of(text: str, config: NodeConfig) -> bytes:
-    """The key in a path: everything after the prefix, slashes included."""
+    """Decodes the percent-encoded key from a path. Raises Refusal if the key is malformed, empty or too long."""
     return checked_key(percent_decoded(text), config)
 
 
@@ -68,8 +70,9 @@ def checked_key(key: bytes, config: NodeConfig) -> bytes:
 
 
 def level_of(request: Request, node: Node) -> Level:
-    """The level that the headers `R` and `W`, or else `Consistency`, ask for; without them that of the bucket, or else of the
-    node."""
+    """Returns the consistency level of a request. The first of these decides: the headers `R` and `W`, the header
+    `Consistency`, the bucket's level, and the node's default. Raises Refusal if a header is invalid.
+    """
     counts = {which: request.headers[which].strip() for which in ("R", "W") if which in request.headers}
     for which, count in counts.items():
         if not _COUNT.fullmatch(count):
@@ -93,7 +96,9 @@ def _bad_level(message: str) -> Refusal:
 
 
 def has_conditions(request: Request) -> bool:
-    """Whether a write depends on the ETag of the key. Raises Refusal for a condition on its time."""
+    """Returns whether a request has If-Match or If-None-Match. Raises Refusal if it has If-Unmodified-Since, which is not
+    supported.
+    """
     if "If-Unmodified-Since" in request.headers:
         raise Refusal(
             501, "not_implemented", "If-Unmodified-Since is not served, and nothing was written; send If-Match instead"
@@ -102,7 +107,7 @@ def has_conditions(request: Request) -> bool:
 
 
 def context_header(request: Request) -> str:
-    """The token in X-Ringwise-Context, "" if there is none."""
+    """Returns the token in the header X-Ringwise-Context, or "" without that header. Raises Refusal if the header is empty."""
     token = request.headers.get(CONTEXT_HEADER)
     if token is not None and not token.strip():
         raise Refusal(400, "bad_context", f"{CONTEXT_HEADER} is empty; leave it out, or pass the context of a read")
@@ -110,7 +115,9 @@ def context_header(request: Request) -> str:
 
 
 def context_of(token: str, key: bytes) -> Context | None:
-    """The context in a token; None if the token is empty."""
+    """Parses a context token, or returns None if the token is empty. Raises Refusal if the token is malformed or belongs to
+    another key.
+    """
     if not token:
         return None
     if not _TOKEN.fullmatch(token):
@@ -124,7 +131,9 @@ def context_of(token: str, key: bytes) -> Context | None:
 
 
 def content_type_of(text: str) -> str:
-    """A media type that can be stored with a value and sent back as a header."""
+    """Returns a media type unchanged if it can be stored with a value and sent back as a header. Raises Refusal if it is too
+    long or not printable ASCII.
+    """
     if len(text) > CONTENT_TYPE_BYTES_MAX or not (text.isascii() and text.isprintable()):
         message = f"a content type has at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters"
         raise Refusal(400, "bad_content_type", message, limit=CONTENT_TYPE_BYTES_MAX)
@@ -138,7 +147,7 @@ def natural_of(text: str, name: str, most: int, least: int = 0) -> int:
 
 
 def ttl_of(text: str) -> float:
-    """Seconds, from a query."""
+    """Parses the query parameter `ttl` into seconds. Raises Refusal if the text is not an unsigned number."""
     if not _SECONDS.fullmatch(text):
         raise bad_ttl()
     return float(text)
@@ -150,7 +159,9 @@ def bad_ttl() -> Refusal:
 
 
 def expiry_ms(ttl_s: float | None, wall_ms: int) -> int:
-    """The absolute expiry of a time to live, 0 for none."""
+    """Returns the wall-clock time in milliseconds at which a value with this time to live expires, or 0 if `ttl_s` is None.
+    Raises Refusal if `ttl_s` is out of range.
+    """
     if ttl_s is None:
         return 0
     if not 0.001 <= ttl_s <= TTL_S_MAX:
@@ -163,7 +174,7 @@ def text_of(request: Request, name: str, default: str = "") -> str:
 
 
 def flag_of(request: Request, name: str) -> bool:
-    """Whether a request has `?name` or `?name=true`."""
+    """Returns whether the query has `?name` or `?name=true`. Raises Refusal for a value other than true or false."""
     value = request.query.get(name, b"false")
     if value in (b"", b"true", b"false"):
         return value != b"false"
@@ -171,7 +182,7 @@ def flag_of(request: Request, name: str) -> bool:
 
 
 def check_parameters(request: Request, known: Sequence[str]) -> None:
-    """Refuses unknown parameters, which may be misspelt."""
+    """Raises Refusal if the query has a parameter that is not in `known`, because it may be misspelt."""
     for name in request.query:
         if name not in known:
             raise Refusal(
@@ -180,7 +191,7 @@ def check_parameters(request: Request, known: Sequence[str]) -> None:
 
 
 def accepts(header: str, media_type: str) -> bool:
-    """Whether an Accept header allows a media type; an empty one allows all."""
+    """Returns whether an Accept header allows a media type. An empty header allows all types."""
     if not header.strip():
         return True
     own_type = media_type.partition(";")[0].strip().lower()
@@ -203,7 +214,9 @@ def _quality(parameters: str) -> float:
 
 
 def matches(header: str, etag: str) -> bool:
-    """Whether If-Match or If-None-Match names this ETag (weak comparison). "*" names any but "", which is that of no key."""
+    """Returns whether the value of If-Match or If-None-Match names this ETag, by weak comparison. An empty `etag` stands for
+    a missing key, and "*" matches every other ETag.
+    """
     if header.strip() == "*":
         return bool(etag)
     own = _ETAG.fullmatch(etag)

@@ -12,8 +12,8 @@ from ringwise.server.http.parse import CONTEXT_HEADER
 
 KEYS = "/api/v1/kv"
 KEY = KEYS + "/{key}"
-ABOUT_KEYS = (KEYS, "/api/v1/batch/")  # how the paths begin that every bucket has
-BUCKETS = "/api/v1/buckets"  # before a bucket's name, and then those paths as without it
+ABOUT_KEYS = (KEYS, "/api/v1/batch/")  # the prefixes of the paths that exist in every bucket
+BUCKETS = "/api/v1/buckets"  # BUCKETS/{bucket}/kv/… is /api/v1/kv/… in that bucket
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,14 +17,17 @@ _REMEDY = "if the name is yours, start the node with --allow-host NAME"
 
 
 class Sites:
-    """`names` are this node's, beside localhost. With `insecure`, every request may read, and have any `Host`."""
+    """Checks the headers Host and Origin of requests against this node's own names.
+
+    `names` are those names, in addition to localhost. With `insecure`, any Host is allowed, and any Origin may read.
+    """
 
     def __init__(self, names: Iterable[str], *, insecure: bool) -> None:
         self._names = {"localhost", *(name.lower().removesuffix(".") for name in names if name)}
         self._insecure = insecure
 
     def check(self, method: str, headers: Mapping[str, str]) -> None:
-        """Raises Refusal for a request that a foreign page may have sent."""
+        """Raises Refusal if Host or Origin shows that a web page of another site may have sent the request."""
         host = headers.get("Host", "")
         origin = headers.get("Origin")
         if host and not self._insecure:
@@ -43,7 +46,9 @@ class Sites:
 
 @lru_cache(maxsize=64)
 def _name_and_address(site: str) -> tuple[str, IPv4Address | IPv6Address | None]:
-    """Of HOST or HOST:PORT. The name is empty if that is malformed, and the address is None unless HOST is one."""
+    """Parses HOST or HOST:PORT, and returns the host as a name and as an IP address. The name is empty if the text is
+    malformed. The address is None unless the host is an IP address.
+    """
     name = ""
     try:
         name = (urlsplit(f"//{site}").hostname or "").removesuffix(".")

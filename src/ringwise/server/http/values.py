@@ -1,4 +1,4 @@
-"""Values in requests and replies: JSON, text or bytes there, always bytes with a content type in the store.
+"""Converts between the JSON, text or bytes of requests and replies, and the stored bytes with their content type.
 
     {"value": "text"}            the text's UTF-8 bytes, without a content type: what `SET key text` stores
     {"value": other JSON}        its JSON text as it was sent, as application/json
@@ -85,7 +85,9 @@ def _decoded(body: bytes, kind: type[T]) -> T:
 
 
 def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> Write:
-    """The write that a PUT asks for."""
+    """Returns the write that a PUT request asks for, from its raw or JSON body, its query and its context header. Raises
+    Refusal if any of these is invalid.
+    """
     kind = request.header("Content-Type").strip()
     name = kind.partition(";")[0].strip().lower()
     raw = flag_of(request, "raw")
@@ -107,6 +109,9 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
 
 
 def _checked(value: bytes, kind: str, flags: int, ttl: float | None, config: NodeConfig, wall_ms: int) -> Write:
+    """Returns the write of a value with its content type, flags and time to live in seconds. Raises Refusal if one of them is
+    beyond its limit.
+    """
     if len(value) > (limit := config.value_bytes_max):
         message = f"the value has {len(value)} bytes, the limit is {limit}; split it over several keys"
         raise Refusal(413, "value_too_large", message, limit=limit)
@@ -120,13 +125,15 @@ def _with_context(write: Write, context: Context | None, if_current: bool) -> Wr
 
 
 def _parameters(request: Request) -> tuple[int, float | None]:
-    """Flags and time to live, from the query."""
+    """Returns the flags and the time to live in seconds from the query of a request. They default to 0 and None."""
     flags = natural_of(text_of(request, "flags", "0"), "flags", FLAGS_MAX)
     return flags, ttl_of(text_of(request, "ttl")) if "ttl" in request.query else None
 
 
 def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: str = "") -> Write:
-    """The write that a JSON body asks for."""
+    """Returns the write that a JSON body asks for. `token` is the context to use if the body has none. Raises Refusal if the
+    body is invalid.
+    """
     value, content_type = _value(put)
     if put.context == "":
         raise Refusal(400, "bad_context", "the context is empty; leave it out, or pass the context of a read")
@@ -137,7 +144,9 @@ def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: st
 
 
 def _value(put: Put) -> tuple[bytes, str]:
-    """The bytes to store and their content type."""
+    """Returns the bytes to store for a JSON body, and their content type ("" for none). Raises Refusal unless the body has
+    exactly one of `value` and `value_base64`.
+    """
     named = put.content_type or ""
     if (put.value is UNSET) == (put.value_base64 is UNSET):
         raise Refusal(400, "bad_body", 'give either "value" (any JSON) or "value_base64" (bytes)')
@@ -200,5 +209,7 @@ def key_json(key: bytes) -> KeyName:
 
 
 def ttl_s(sibling: Sibling, wall_ms: int) -> int | None:
-    """Seconds left, rounded up, so that a live value never has 0; None if it does not expire."""
+    """Returns the seconds that a version has left to live, or None if it does not expire. They are rounded up, so a live
+    version never has 0.
+    """
     return -((wall_ms - sibling.expiry_ms) // 1000) if sibling.expiry_ms else None
