@@ -13,11 +13,11 @@ NAME_BYTES_MAX = 256
 
 @dataclass(slots=True)
 class Entry:
-    """Equal denials share one."""
+    """One entry of ACL LOG. Equal denials that follow each other closely share an entry."""
 
     id: int
     what: tuple[str, str, bytes, bytes]  # reason, context, subject and user
-    client: str  # as CLIENT LIST shows the last one
+    client: str  # the client that was denied last, as CLIENT LIST shows it
     first_ms: int
     last_ms: int
     count: int = 1
@@ -30,6 +30,9 @@ class DenialLog:
     _next_id: int = 0
 
     def add(self, reason: str, context: str, subject: bytes, user: bytes, client: str, wall_ms: int) -> None:
+        """Records a denial as the newest entry. If an equal denial is among the recent entries, that entry is counted up and
+        moved to the front.
+        """
         self.by_reason[reason] += 1
         what = reason, context, subject[:NAME_BYTES_MAX], user[:NAME_BYTES_MAX]
         recent = (each for each in islice(self.entries, SAME_AMONG) if wall_ms - each.last_ms < SAME_WITHIN_MS)

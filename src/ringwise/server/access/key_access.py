@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from ringwise.wire.resp import Request
 
-EITHER, READ, WRITE, BOTH = range(4)  # EITHER: it tells only what a write would tell, too, such as a length
+# Either right is enough for a command that reveals only what the reply to a write would reveal, such as a length.
+EITHER, READ, WRITE, BOTH = range(4)
 
 # For the first key, and for the others. Any other command needs READ if it only reads, and else WRITE.
 _NAMES = {
@@ -29,7 +30,9 @@ _BY_NAME = {name: needs for needs, names in _NAMES.items() for name in names.spl
 
 
 def needs_of(name: str, only_reads: bool, line: Request) -> tuple[int, int]:
-    """For the first key of the line, and for the others."""
+    """Returns the access that a command line needs to its first key, and the access that it needs to its other keys. Each is
+    EITHER, READ, WRITE or BOTH.
+    """
     if name == "set" and not {b"GET", b"IFEQ", b"IFNE"}.isdisjoint(map(bytes.upper, line[3:])):
         return BOTH, BOTH
     if name == "bitfield":

@@ -20,7 +20,9 @@ WRONG_PAUSE_MS = 100
 def log_in(
     node: Node, clients: Clients, user: bytes, password: bytes, address: str, done: Callable[[Rights | str], None]
 ) -> None:
-    """Calls `done`, now or in a later turn, with the rights of the user or with the error reply."""
+    """Checks a user's password, and calls `done` with the user's rights or with the text of the error reply. That call may
+    come now or in a later turn.
+    """
     document = node.topology.document
     passwords = clients.passwords
     rights = rights_of(document, user)

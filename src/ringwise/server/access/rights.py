@@ -46,7 +46,7 @@ _ANNOUNCEMENTS = frozenset(
 
 
 class Row(Protocol):
-    """Of a command or a subcommand in the table (execute/call.py)."""
+    """The attributes of a command or a subcommand (execute/call.py) that a check of rights needs."""
 
     full_name: str
     flags: str
@@ -64,10 +64,12 @@ class Row(Protocol):
 class Denial(NamedTuple):
     reason: str
     subject: bytes  # the command, key, channel or bucket
-    position: int = 0  # of that among the keys or channels
+    position: int = 0  # of the subject among the line's keys or channels
 
     def text(self, user: bytes, names_all: bool = False) -> str:
-        """In Redis's words. `names_all`: also keys and channels."""
+        """Returns the error message for this denial, in Redis's words. The message names a denied key or channel only with
+        `names_all`.
+        """
         name = printable(user)
         subject = printable(self.subject)
         if self.reason == COMMAND:
@@ -78,17 +80,21 @@ class Denial(NamedTuple):
 
 
 class _Selector:
+    """One selector of a user (a set of commands with their keys and channels), compiled for quick checks."""
+
     def __init__(self, rules: Selector, is_confined: bool) -> None:
         self._is_confined = is_confined
         self._commands = rules.commands
         self._keys = [(matcher(pattern), access) for pattern, access in rules.keys.items()]
         self._channels = {pattern: matcher(pattern) for pattern in rules.channels}
         self._verdicts: dict[tuple[str, frozenset[str]], bool] = {}
-        self.all_keys = rules.keys.get(EVERYTHING, 0)  # the access to them
+        self.all_keys = rules.keys.get(EVERYTHING, 0)  # the access that the pattern * gives
         self.is_unlimited = self._commands == ["+@all"] and self.all_keys == BOTH and EVERYTHING in self._channels
 
     def runs(self, name: str, categories: frozenset[str], first_argument: bytes = b"") -> bool:
-        """A rule such as +select|1 allows a command with this first argument."""
+        """Returns whether the selector allows a command. A rule such as +select|1 allows the command only with that first
+        argument.
+        """
         verdict = self._verdicts.get((name, categories))
         if verdict is None:
             verdict = self._verdicts[name, categories] = self._last_rule({name}, categories)
@@ -97,6 +103,7 @@ class _Selector:
         )
 
     def _last_rule(self, names: set[str], categories: frozenset[str]) -> bool:
+        """Returns whether the last rule that applies to these names or categories allows the command."""
         subjects = {"@all", *names, *(name.partition("|")[0] for name in names), *(f"@{each}" for each in categories)}
         return next(rule for rule in reversed(self._commands) if rule[1:] in subjects).startswith("+")
 
@@ -104,7 +111,12 @@ class _Selector:
         return any(access & need == need and matches(key) for matches, access in self._keys)
 
     def subscribes(self, name: bytes, is_pattern: bool) -> bool:
-        """Key events name any key of their bucket. `Rights.hears` keeps out those of other buckets."""
+        """Returns whether the selector allows a subscription to a channel or a pattern.
+
+        A user who is confined to some buckets needs no rule for the announcements of the nodes. Such a user may also
+        subscribe to key events if it may read all keys, because the events name any key of their bucket. `Rights.hears` keeps
+        out the events of other buckets.
+        """
         if self._is_confined and (name in _ANNOUNCEMENTS or (self.all_keys & READ and bucket_of_events(name))):
             return True
         return name in self._channels or EVERYTHING in self._channels if is_pattern else self._has_channel(name)
@@ -113,6 +125,9 @@ class _Selector:
         return any(matches(name) for matches in self._channels.values())
 
     def denial(self, name: str, categories: frozenset[str], command: Row, line: Request) -> Denial | None:
+        """Returns a denial for the first part of a command line that the selector forbids (the command, a key or a channel),
+        or None if it allows all of them.
+        """
         if "no_auth" not in command.flags and not self.runs(name, categories, b"".join(line[1:2])):
             return Denial(COMMAND, name.encode())
         if self.all_keys != BOTH and (keys := command.keys_of(line)):
@@ -131,7 +146,7 @@ class _Selector:
 
 
 class Rights:
-    """Of one user, as long as its rules stay the same."""
+    """Decides which commands, keys, channels and buckets one user may use. A change of the user's rules makes a new object."""
 
     def __init__(self, user: User) -> None:
         self.name = user.name
@@ -139,7 +154,7 @@ class Rights:
         self.account = Account().with_rules(user.rules)
         self.buckets = self.account.buckets
         self.is_confined = self.buckets is not None
-        self.first_bucket = self.buckets[0] if self.buckets and "0" not in self.buckets else "0"  # of its connections
+        self.first_bucket = self.buckets[0] if self.buckets and "0" not in self.buckets else "0"  # selected at login
         self.is_open = self.account.is_on and self.account.takes_any_password
         self._selectors = [_Selector(each, self.is_confined) for each in self.account.selectors]
         self.is_unlimited = not self.is_confined and any(each.is_unlimited for each in self._selectors)
@@ -152,23 +167,29 @@ class Rights:
         return self.buckets is None or label in self.buckets
 
     def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
-        """The events of other buckets that match a pattern are left out when they are delivered."""
+        """Returns whether the user may subscribe to a channel or a pattern. A pattern may match the key events of other
+        buckets, which are left out at delivery.
+        """
         return (is_pattern or self.hears(name)) and any(each.subscribes(name, is_pattern) for each in self._selectors)
 
     def hears(self, channel: bytes) -> bool:
-        """Whether it is no channel of the key events of another bucket."""
+        """Returns whether the user may receive messages on a channel, as far as buckets are concerned. That is False only for
+        the key events of a bucket that the user may not use.
+        """
         label = bucket_of_events(channel) if self.is_confined else None
         return label is None or self.uses_bucket(label)
 
     def runs_on_any_key(self, command: Row) -> bool:
-        """For a plain GET or SET."""
+        """Returns whether the user may run a plain GET or SET on every key, so that the keys need no check."""
         need = READ if command.only_reads else WRITE
         return any(
             each.all_keys & need and each.runs(command.full_name, command.categories) for each in self._selectors
         )
 
     def denial(self, command: Row, line: Request, bucket: str) -> Denial | None:
-        """Why the user may not run this line while that bucket is selected. `command` is the innermost one."""
+        """Returns the reason why the user may not run a command line while `bucket` is selected, or None if the line is
+        allowed. `command` is the command that really runs: the subcommand, or the command inside RW.AT.
+        """
         if self.is_unlimited:
             return None
         name, categories = _as_judged(command, line)
@@ -182,6 +203,7 @@ class Rights:
     def _beyond_buckets(
         self, name: str, categories: frozenset[str], command: Row, line: Request, bucket: str
     ) -> Denial | None:
+        """Returns a denial if a command line reaches beyond the buckets to which the user is confined, and otherwise None."""
         if name in _SHARED or ("admin" in categories and name not in _HARMLESS and not name.startswith("sentinel|")):
             return Denial(COMMAND, name.encode())
         uses_keys = command.all_keys or command.is_script or name == "flushdb" or command.keys_of(line)
@@ -193,7 +215,9 @@ class Rights:
 
 
 def _as_judged(command: Row, line: Request) -> tuple[str, frozenset[str]]:
-    """Some of Ringwise's own commands belong to @admin only with the words that change something."""
+    """Returns the name and the categories under which a command line is checked against the rules. Some of Ringwise's own
+    commands belong to @admin only if their arguments ask for a change.
+    """
     name = command.full_name
     categories = command.categories
     if command.is_family and len(line) > 1:  # HELP, or a subcommand that is not served
@@ -212,7 +236,9 @@ def _channels_in(name: str, line: Request) -> Request:
 
 
 def buckets_named_in(name: str, line: Request) -> list[str]:
-    """The labels of the buckets that a line selects, shows or writes to, beside the selected one."""
+    """Returns the labels of the buckets that the arguments of SELECT, MOVE, COPY or RW.BUCKET SHOW name. Any other command
+    gives an empty list.
+    """
     if name == "copy":
         named = [label for option, label in pairwise(line[3:]) if option.upper() == b"DB"]
     elif name == "move" or (name == "rw.bucket" and line[1].upper() == b"SHOW"):
@@ -228,7 +254,9 @@ OF_NOBODY = Rights(User(b"", (b"resetdbs",)))
 
 
 def rights_of(document: Document | None, name: bytes) -> Rights | None:
-    """None if there is no such user. The default user may do everything until it gets rules."""
+    """Returns the rights of a user in the topology document, or None if there is no such user. The default user may do
+    everything until it gets rules.
+    """
     user = document.users_by_name.get(name) if document is not None else None
     user = user or (_UNLIMITED if name == DEFAULT_USER else None)
     return None if user is None else _rights_of_user(user)

@@ -21,7 +21,7 @@ EVERYTHING = b"*"
 PATTERNS_MAX = 256  # of keys, and of channels, in a selector: each command may have to try them all
 SELECTORS_MAX = 32
 
-CheckName = Callable[[str], None]  # of a command or a category, behind its sign. Raises ValueError
+CheckName = Callable[[str], None]  # raises ValueError if a rule such as "+get" names no known command or category
 
 _SYNTAX = "Syntax error"
 _HASH = re.compile(rb"[0-9a-f]{64}")
@@ -42,12 +42,14 @@ def hash_of(password: bytes) -> bytes:
 
 
 def redacted(rule: bytes) -> bytes:
-    """Without a password or its hash, for logs and errors."""
+    """Returns a rule with its password or password hash replaced by "(redacted)", for logs and errors."""
     return _SECRET.sub(rb"\1(redacted)", rule)
 
 
 def logged(rule: bytes) -> bytes:
-    """What is no rule may be a password that lacks its sign."""
+    """Returns an argument of ACL SETUSER as it may appear in a log. Passwords are redacted. So is any word that is not a
+    rule, because it may be a password whose ">" was forgotten.
+    """
     return redacted(rule) if _WITH_SIGN.match(rule) or rule.lower().rstrip(b")") in _WORDS else b"(redacted)"
 
 
@@ -60,7 +62,9 @@ class Selector:
     commands: list[str] = field(default_factory=lambda: ["-@all"])  # the last one that applies counts
 
     def apply(self, rule: bytes, check_name: CheckName) -> None:
-        """Raises ValueError."""
+        """Changes the selector by one rule on keys, channels or commands. Raises ValueError if the rule is invalid or exceeds
+        a limit.
+        """
         rule = _ALIASES.get(rule.lower(), rule)
         if rule.lower() == b"resetkeys":
             self.keys = {}
@@ -115,7 +119,7 @@ class Selector:
 
 @dataclass
 class Account:
-    """All rules of one user. A new one is off, and may run no command."""
+    """All rules of one user. A new account is off, and may run no command."""
 
     is_on: bool = False
     takes_any_password: bool = False
@@ -125,7 +129,7 @@ class Account:
     selectors: list[Selector] = field(default_factory=lambda: [Selector()])  # the first one needs no parentheses
 
     def with_rules(self, rules: Iterable[bytes], check_name: CheckName = lambda _: None) -> Account:
-        """Applies them, and returns itself. Raises Refused."""
+        """Applies the rules to this account in place, and returns the account. Raises Refused at the first invalid rule."""
         for rule in _with_whole_selectors(rules):
             try:
                 self._apply(rule, check_name)
@@ -188,7 +192,7 @@ class Account:
         return b"db=" + ",".join(self.buckets).encode() if self.buckets else b"resetdbs"
 
     def rules(self) -> tuple[bytes, ...]:
-        """Those that make a new account equal to this one."""
+        """Returns the rules that turn a new account into an equal of this account, as ACL LIST shows them."""
         first, *others = self.selectors
         return (
             *self.flags(),
@@ -200,7 +204,9 @@ class Account:
 
 
 def _with_whole_selectors(words: Iterable[bytes]) -> Iterator[bytes]:
-    """A selector may come as several words."""
+    """Yields the rules in a list of words, and joins the words of each selector in parentheses into one rule. Raises Refused
+    if a parenthesis is not closed.
+    """
     selector = b""
     for word in words:
         if selector or word.startswith(b"("):

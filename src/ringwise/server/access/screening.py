@@ -1,4 +1,4 @@
-"""Looks at a command before it runs: for the rights of its user, the room in its bucket, and the cache of its client.
+"""Screens a command before it runs: checks its user's rights and its bucket's quota, and tracks its keys for a client's cache.
 
 Only a connection that `is_screened` comes here. A transaction is judged as a whole before any part of it runs.
 """
@@ -23,7 +23,9 @@ class Table(Protocol):
 
 
 def screen(client: Client, table: Table, line: Request) -> None:
-    """For a command that runs now, outside a transaction. Raises a Failure."""
+    """Checks the rights and the quota for a command that runs now, and has its keys tracked if the client caches. Raises a
+    Failure if the command is refused. A refused EXEC also discards its transaction.
+    """
     try:
         check(client, table, line, client.node, TOP_LEVEL)
     except Failure as failure:
@@ -43,7 +45,9 @@ def screen(client: Client, table: Table, line: Request) -> None:
 
 
 def passes(client: Client, command: Row, line: Request) -> bool:
-    """Whether `screen` would have nothing to do for this update of the selected bucket."""
+    """Returns whether an update of the selected bucket may skip `screen`: the user may run it, the bucket has room, and
+    client-side caching has nothing to track.
+    """
     # hot path
     tracker = client.tracker
     bucket = client.node.bucket
@@ -57,7 +61,10 @@ def passes(client: Client, command: Row, line: Request) -> bool:
 
 
 def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -> None:
-    """At EXEC, since rights and quotas may have changed. Raises a Failure."""
+    """Checks the rights and the quotas for all queued commands at EXEC, and has their keys tracked if the client caches. The
+    check is repeated here, because rights and quotas may have changed since the commands were queued. Raises an EXECABORT
+    failure if one command is refused.
+    """
     node = client.node
     commands = []
     for line in lines:
@@ -74,6 +81,7 @@ def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -
 
 
 def selected_after(node: Node, line: Request) -> Node:
+    """Returns the node's view of the bucket that is selected after a command line. Only a valid SELECT changes it."""
     return (node.select(printable(line[1])) or node) if len(line) == 2 and line[0].lower() == b"select" else node
 
 
@@ -82,10 +90,13 @@ def discarded(failure: Failure) -> Failure:
 
 
 def check(client: Client, table: Table, line: Request, node: Node, context: str) -> None:
-    """`node` has the bucket in which the line would run. Raises NotAllowed, or as `check_room` does."""
+    """Checks that the client's user may run a command line, and that the bucket has room for it. `node` is the view of the
+    bucket in which the line would run. A denial is added to ACL LOG under `context`, and raises NotAllowed. A full bucket
+    raises OverQuota or DisksFull.
+    """
     # hot path
     command, line = table.innermost(line)
-    if command is None or not command.accepts(len(line)):  # which will be its error
+    if command is None or not command.accepts(len(line)):  # the line fails later, with its own error
         return
     rights = client.login.rights
     if (denial := rights.denial(command, line, node.bucket.label)) is not None:
@@ -111,7 +122,9 @@ def check_room(command: Row, line: Request, node: Node) -> None:
 
 
 def require(rights: Rights, table: Table, line: Request, node: Node) -> None:
-    """The same for what an HTTP request does, which this line would do, too."""
+    """Checks the rights and the quota for an HTTP request, given the Redis command line that does the same. Raises
+    NotAllowed, OverQuota or DisksFull.
+    """
     command, line = table.innermost(line)
     assert command is not None, "the line is one of this program"
     if (denial := rights.denial(command, line, node.bucket.label)) is not None:

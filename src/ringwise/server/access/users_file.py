@@ -14,7 +14,9 @@ NO_BREAK_SPACE = "\N{NO-BREAK SPACE}".encode()
 
 
 def checked_name(name: bytes) -> bytes:
-    """Raises Refused."""
+    """Returns the name of a user unchanged. Raises Refused if it is empty or too long, has white space or control characters,
+    or looks like a password rule.
+    """
     if re.search(rb"[\s\0]", name):
         raise Refused("Usernames can't contain spaces or null characters")
     if not 0 < len(name) <= NAME_BYTES_MAX or re.search(rb"[\x01-\x1f\x7f]", name):
@@ -25,7 +27,9 @@ def checked_name(name: bytes) -> bytes:
 
 
 def accounts_in(text: bytes, check_name: CheckName) -> dict[bytes, Account]:
-    """By name. Raises Refused, with the numbers of the first bad lines."""
+    """Parses a file of users, and returns their accounts by name. Raises Refused if the file has no user, or has bad lines,
+    whose numbers the message then gives.
+    """
     accounts: dict[bytes, Account] = {}
     problems = []
     for number, words in enumerate(map(bytes.split, text.splitlines()), 1):

@@ -12,7 +12,7 @@ from collections.abc import Container
 from typing import NamedTuple
 from urllib.parse import quote
 
-WINDOW_MS = 10_000  # counts are at least so old, and at most twice
+WINDOW_MS = 10_000  # the counts cover the current window and the one before it
 KEYS_MAX = 512
 # INFO and the metrics name only keys that are really hot, because each name is a time series.
 NAMED_MAX = 5
@@ -21,7 +21,7 @@ NAMED_PER_SECOND_MIN = 100.0
 
 
 class Use(NamedTuple):
-    """One use of a key."""
+    """A read or a write of one key in one bucket. Commands are counted by this."""
 
     bucket: str
     key: bytes
@@ -33,7 +33,9 @@ class Use(NamedTuple):
 
     @property
     def labels(self) -> tuple[str, str, str]:
-        """Bucket, key and kind as text. The key is percent-encoded, so it has no separator, and no two keys look alike."""
+        """Returns the bucket, the key and the kind ("reads" or "writes") as labels for metrics. The key is percent-encoded,
+        so it contains no separator, and no two keys look alike.
+        """
         return self.bucket, quote(self.key, safe=":/{}@"), self.kind
 
 
@@ -46,12 +48,12 @@ class HotKey(NamedTuple):
 
     @property
     def is_named(self) -> bool:
-        """Whether it is hot enough for INFO and the metrics."""
+        """Returns whether the key is used so much that INFO and the metrics list it by name."""
         return self.share >= NAMED_SHARE_MIN and self.per_second >= NAMED_PER_SECOND_MIN
 
 
 class _Window:
-    """The counts of some seconds."""
+    """The counts of the most used keys in one window of time."""
 
     def __init__(self, began_ms: int) -> None:
         self.began_ms = began_ms
@@ -69,13 +71,15 @@ class _Window:
 
 
 class HotKeys:
-    """The last commands of one node."""
+    """Counts how often the recent commands of one node have used each key."""
 
     def __init__(self) -> None:
         self._window = self._before = _Window(0)
 
     def add(self, use: Use | None, count: int, wall_ms: int) -> None:
-        """Counts a command, and `count - 1` others that were probably like it. None: it has no key."""
+        """Counts a sampled command `count` times, for itself and for the commands that were not sampled. `use` is None if the
+        command has no key.
+        """
         if not 0 <= wall_ms - self._window.began_ms < WINDOW_MS:
             self._before, self._window = self._window, _Window(wall_ms)
         if use is None:
@@ -84,7 +88,9 @@ class HotKeys:
             self._window.add(use, count)
 
     def most_used(self, count: int, wall_ms: int, buckets: Container[str] | None = None) -> list[HotKey]:
-        """The keys that were used most in the last 10 to 20 seconds, in these buckets or in all."""
+        """Returns the `count` keys that were used most in the last 10 to 20 seconds, the hottest first. If `buckets` is
+        given, only keys of these buckets are returned.
+        """
         windows = [each for each in {self._before, self._window} if 0 <= wall_ms - each.began_ms < 2 * WINDOW_MS]
         if not windows:
             return []

@@ -9,23 +9,30 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 BURST = 10  # new replies in a row
-REFILL_MS = 2_000.0  # for one more. No reply is used for longer
+REFILL_MS = 2_000.0  # the time to earn one more token, and also the longest time for which a reply is reused
 
 
 class InfoCache:
-    """A `variant` has all that a reply depends on and that must not be old, such as the rights of its client."""
+    """Keeps recent replies to INFO, and reuses them while INFO is sent very often.
+
+    Replies are kept by `variant`, which holds everything that a reply depends on and that must not be stale, such as the
+    client's rights.
+    """
 
     def __init__(self) -> None:
         self._replies: dict[Hashable, tuple[float, str]] = {}  # with the time when each was made
         self._full_at_ms = 0.0  # when the bucket has all its tokens again
 
     def get(self, variant: Hashable, now_ms: float) -> str | None:
-        """Returns None if the caller is to make a new reply."""
+        """Returns the cached reply for a variant, or None if the caller has to make a new reply. A cached reply is used only
+        if it is recent and the token bucket is empty.
+        """
         made_ms, text = self._replies.get(variant, (0.0, None))
         has_token = self._full_at_ms - now_ms <= (BURST - 1) * REFILL_MS
         return None if has_token or now_ms >= made_ms + REFILL_MS else text
 
     def put(self, variant: Hashable, text: str, now_ms: float) -> None:
+        """Stores a new reply, takes a token for it from the token bucket, and drops the replies that are too old."""
         self._full_at_ms = min(max(self._full_at_ms, now_ms) + REFILL_MS, now_ms + BURST * REFILL_MS)
         self._replies = {key: reply for key, reply in self._replies.items() if now_ms < reply[0] + REFILL_MS}
         self._replies[variant] = now_ms, text

@@ -1,7 +1,8 @@
 """The commands that a client had to wait for, and the nodes that were late meanwhile: SLOWLOG.
 
-A command takes from the start of the turn that reads it until its reply is written. Redis counts only its own work, but here
-the usual cause is another node. A fast command pays one comparison for this, which it shares with its pipeline (session.py).
+A command's duration runs from the start of the turn that reads it until its reply is written. Redis counts only its own work,
+but here the usual cause is another node. A fast command pays one comparison for this, which it shares with its pipeline
+(session.py).
 """
 
 from __future__ import annotations
@@ -15,14 +16,18 @@ from typing import NamedTuple
 from ringwise.server.node_interface import Node
 
 ENTRIES_A_TURN = 4  # under overload all commands are slow, and to note them all would make it worse
-ENTRY_MS, BURST_MS = 20.0, 10_000.0  # so in the long run it notes one in ENTRY_MS, and saves up for BURST_MS
+# A token bucket: in the long run the log takes one entry in ENTRY_MS, and it saves up unused entries for BURST_MS.
+ENTRY_MS, BURST_MS = 20.0, 10_000.0
 ARGUMENTS_MAX, ARGUMENT_BYTES_MAX = 32, 128  # as in Redis
-LATE_SHARE = 1 / 3  # of a command's time, for which a node is named: an update waits for two answers
+# A node is named as late if it took this share of a command's time. It is below half, because an update waits for two answers.
+LATE_SHARE = 1 / 3
 LONG_TURN_MS = 2.0
 
 
 class Entry(NamedTuple):
-    """With the fields of Redis. Clients accept no others, so the late nodes are a last argument."""
+    """One slow command, with the fields that Redis has. Clients accept no further fields, so the late nodes are appended to
+    the arguments.
+    """
 
     id: int
     time_s: int
@@ -35,24 +40,25 @@ class Entry(NamedTuple):
 
 @dataclass(slots=True)
 class SlowLog:
-    """It notes nothing before the first call of `next_turn`."""
+    """Keeps the latest slow commands of a node, for SLOWLOG. It records nothing before the first call of `next_turn`."""
 
     clock_ms: Callable[[], float] = float  # the monotonic one of the node's turns
     slower_than_us: int = 10_000  # negative: none is noted
     entries: deque[Entry] = field(default_factory=lambda: deque(maxlen=128))  # the newest first
-    private: deque[Entry] = field(
-        default_factory=lambda: deque(maxlen=128)
-    )  # likewise, those that only admins may see (P3)
+    # The entries that only admins may see (P3), the newest first.
+    private: deque[Entry] = field(default_factory=lambda: deque(maxlen=128))
     # Commands that have begun up to this time may be slow. The first reply of a turn reads the clock, and sets it.
     before_ms: float = -inf
     _now_ms: float = 0.0
-    _room: int = 0
-    _paid_ms: float = -inf  # when the entries so far are within the limit
+    _room: int = 0  # how many more entries this turn may add
+    _paid_ms: float = -inf  # the time from which the token bucket allows the next entry
     _last_id: int = -1
     _long_turns: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=16))
 
     def next_turn(self, began_ms: float) -> None:
-        """Call it at the end of each turn, with its start."""
+        """Prepares the log for the next turn, and decides whether that turn may add entries. Call it at the end of each turn,
+        with the time when the turn began. A long turn is remembered, so that its time is not blamed on other nodes.
+        """
         if (now_ms := self.clock_ms()) - began_ms >= LONG_TURN_MS:
             self._long_turns.append((began_ms, now_ms))
         is_on = self.slower_than_us >= 0 and self._paid_ms <= now_ms
@@ -60,13 +66,18 @@ class SlowLog:
         self._room = ENTRIES_A_TURN
 
     def is_slow(self, began_ms: float) -> bool:
+        """Returns whether a command that began at this time and is answered now belongs into the log. The clock is read only
+        once a turn.
+        """
         if self.before_ms == inf:
             self._now_ms = self.clock_ms()
             self.before_ms = self._now_ms - self.slower_than_us / 1000
         return began_ms <= self.before_ms
 
     def shown(self, is_admin: bool, user: bytes | None = None) -> list[Entry]:
-        """The newest first. `user`: only those of this one."""
+        """Returns the entries for SLOWLOG GET, the newest first. Only an admin gets the private entries. If `user` is given,
+        only that user's entries are returned.
+        """
         entries = (each for each in (*self.entries, *(self.private if is_admin else ())) if user in (None, each.user))
         return sorted(entries, reverse=True)[: self.entries.maxlen]
 
@@ -87,7 +98,9 @@ class SlowLog:
         *,
         is_private: bool,
     ) -> None:
-        """Notes a command that `is_slow`."""
+        """Adds an entry for a command for which `is_slow` has returned True. The entry also names the nodes that the command
+        had to wait for. Only admins see an entry that `is_private`.
+        """
         duration_us = round((self._now_ms - began_ms) * 1000)
         shown = _shortened(arguments)
         if duration_us >= 1000 and (late := self._late_nodes(node, keys, began_ms)):
@@ -101,7 +114,10 @@ class SlowLog:
             self.before_ms = -inf
 
     def _late_nodes(self, node: Node, keys: Sequence[bytes], began_ms: float) -> list[str]:
-        """While this node is busy, it reads no answers: that time does not count for the others."""
+        """Returns a text such as "n2 40 ms" for each node that took at least LATE_SHARE of a command's time. The candidates
+        are this node and the owners of the keys, or all members if there are no keys. The time in which this node was busy
+        does not count against the others, because it read no answers then.
+        """
         topology = node.topology
         turns = [*self._long_turns, (node.now.now_ms, self._now_ms)]
         own_ms = sum(end - max(start, began_ms) for start, end in turns if end > began_ms)

@@ -25,10 +25,10 @@ _WITH_SUBCOMMANDS = frozenset(
 
 
 class Errors:
-    """The error replies of a node."""
+    """Counts the error replies of a node, by error code and by command."""
 
     def __init__(self) -> None:
-        self.by_code: Counter[str] = Counter()  # the first word
+        self.by_code: Counter[str] = Counter()  # by the first word of the reply
         self.failed: Counter[str] = Counter()  # by command, without the refused ones
         # By reason, and by command or "command|subcommand".
         self.refusals: dict[str, Counter[str]] = {reason: Counter() for reason in REASONS}
@@ -36,7 +36,9 @@ class Errors:
         self._names: set[str] = set()
 
     def note(self, reply: bytes, arguments: Sequence[bytes]) -> None:
-        """`arguments` are those of the command; none if the error belongs to no command."""
+        """Counts an encoded error reply by its code, and as a refusal or a failure of its command. `arguments` is the command
+        line, which is empty if the error belongs to no command.
+        """
         code = found[1].decode() if (found := _CODE.match(reply)) else OTHER
         self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else OTHER] += 1
         if code == "NOAUTH":  # strangers must not use up the names
@@ -57,6 +59,9 @@ class Errors:
             self.failed[self._bounded(words[0])] += 1
 
     def _bounded(self, name: str) -> str:
+        """Returns the name under which a command is counted. An unknown name becomes OTHER if it is malformed, or if
+        NAMES_MAX unknown names are in use.
+        """
         if name not in GROUPS and name not in self._names:
             if len(self._names) >= NAMES_MAX or not _NAME.fullmatch(name):
                 return OTHER
@@ -65,7 +70,9 @@ class Errors:
 
 
 class Durations:
-    """Estimates from the commands that runtime/server.py times, each of which stands for some others."""
+    """Estimates the total time and a histogram of the durations of each command. runtime/server.py times only a sample of the
+    commands, so each measurement counts several times.
+    """
 
     def __init__(self) -> None:
         self.microseconds: Counter[str] = Counter()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 
 class Throughput:
-    """Has the rates between the last two samples of the counters. runtime/server.py takes one each second."""
+    """Holds the rates of commands and bytes between the last two samples of the counters. runtime/server.py takes a sample
+    each second.
+    """
 
     def __init__(self) -> None:
         self.commands_per_s = 0.0
@@ -15,7 +17,7 @@ class Throughput:
         self._sent_bytes = 0
 
     def sample(self, elapsed_s: float, commands: int, received_bytes: int, sent_bytes: int) -> None:
-        """Takes the totals since the start of the node. `elapsed_s` is the time since the last sample."""
+        """Updates the rates, given the totals since the start of the node. `elapsed_s` is the time since the last sample."""
         self.commands_per_s = (commands - self._commands) / elapsed_s
         self.received_bytes_per_s = (received_bytes - self._received_bytes) / elapsed_s
         self.sent_bytes_per_s = (sent_bytes - self._sent_bytes) / elapsed_s

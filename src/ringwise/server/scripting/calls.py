@@ -22,14 +22,19 @@ UNKNOWN = error("ERR Unknown Redis command called from script")
 WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script")
 NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
-PENDING_BYTES_MIN = 4096  # fewer are not worth a look at Lua's memory
+PENDING_BYTES_MIN = 4096  # smaller changes are not worth a check of Lua's memory
 
 
 class ScriptCalls:
-    """Of one run of a script. `hold` gets the bytes of its changes and messages."""
+    """Runs the commands that one run of a script calls.
+
+    `hold` is told how many bytes the script's pending changes and messages have, so that they count towards its memory limit.
+    """
 
     def __init__(self, view: GroupView, may_write: bool, may_grow: bool, hold: Callable[[int], None]) -> None:
-        """`may_grow`: also if its first write adds data. As in Redis, a script that has written is not stopped halfway (S11)."""
+        """Prepares the run. If `may_grow` is False, the script's first write is refused if it could add data. Later writes
+        pass, because a script that has written is not stopped halfway, as in Redis (S11).
+        """
         self._view = view
         self._may_write = may_write
         self._may_grow = may_grow
@@ -39,7 +44,9 @@ class ScriptCalls:
         self.has_written = False  # or has tried to
 
     def run(self, line: Request, protocol: int) -> bytes:
-        """Returns the encoded reply."""
+        """Runs one command line of the script, and returns the reply, encoded in this version of the Redis protocol. A
+        command that is unknown, forbidden or fails gives an error reply.
+        """
         # hot path
         view = self._view
         command = view.table.find(line[0])
@@ -68,6 +75,7 @@ class ScriptCalls:
         return reply
 
     def _denial(self, rights: Rights, line: Request) -> bytes:
+        """Returns the encoded error if the user's rights forbid a command line, and otherwise b""."""
         command, line = self._view.table.innermost(line)
         denial = command and rights.denial(command, line, self._view.bucket.label)
         return error(f"ERR ACL failure in script: {denial.text(rights.name)}") if denial else b""
@@ -101,7 +109,7 @@ def _publish(view: GroupView, line: Request) -> Value:
 
 
 def _time(view: GroupView, _line: Request) -> Value:
-    """It stands still during a script, as in Redis."""
+    """Answers TIME in a script. All calls during one run get the same time, as in Redis."""
     view.note_time()
     view.time = view.time or clock.time_of(view.node)
     return view.time
@@ -120,7 +128,7 @@ def _keys(view: GroupView, line: Request) -> Value:
 
 
 def _scan(view: GroupView, line: Request) -> Value:
-    """One page has all keys."""
+    """Answers SCAN in a script. The first page has all matching keys, and any other cursor gives an empty page."""
     cursor = cursor_of(line[1])
     options = ScanOptions.of(view, line[2:])
     keys = [] if cursor else [*filter(matcher_of(options.match), view.listed(options.match))]

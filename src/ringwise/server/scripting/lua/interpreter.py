@@ -41,9 +41,8 @@ REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _HASHED_ONCE_BYTES_MAX = 128 * 1024  # of a text whose digest is remembered; the scripts of job queues have up to 50 KB
 SHRINK_EVERY_S = 0.5  # one interpreter at a time, since it may take milliseconds to free it
-IDLE_CHECKS_MAX = (
-    20  # then a spare interpreter goes. A new one takes milliseconds, and has to compile each script again
-)
+# A spare interpreter is freed after so many checks. A new one takes milliseconds, and has to compile each script again.
+IDLE_CHECKS_MAX = 20
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
 # They are read now, because no descriptor may be free when a script needs a new interpreter.
 _SOURCES = {
@@ -63,7 +62,7 @@ _remembered_digest = lru_cache(maxsize=16)(digest_of)
 
 
 class ScriptLimit(OverLimit):
-    """The caller has to drop what the script has changed."""
+    """A script has exceeded its limit of time, memory or reply depth. The caller has to drop the script's changes."""
 
     def __init__(self, limit: bytes, time_ms_max: int = 0) -> None:
         reason = _LIMITS[limit].format(time_ms_max)
@@ -71,7 +70,9 @@ class ScriptLimit(OverLimit):
 
 
 class Interpreter:
-    """Runs one script at a time, which leaves nothing in it but its compiled form. So the nodes of a process share it."""
+    """A Lua state that runs one script at a time. A script leaves nothing behind but its compiled form, so the nodes of a
+    process can share an interpreter.
+    """
 
     def __init__(self) -> None:
         self.ticker = Ticker()
@@ -85,7 +86,7 @@ class Interpreter:
         self._line: Request = []
         self._began_s = self._time_ms_max = 0.0
         self._bytes_max = self._held_bytes = 0
-        self._passed_bytes = 0  # for which it has room
+        self._passed_bytes = 0  # the largest transfer between Python and Lua that `_bytes_max` has room for
         self._open()
 
     def run(
@@ -100,11 +101,13 @@ class Interpreter:
         function: bytes | None = None,
         time_ms_max: int | None = None,
     ) -> bytes:
-        """Returns the encoded reply, which is an error if the script has one.
+        """Runs a script, and returns its encoded reply, which is an error reply if the script fails.
 
-        `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
-        With `function`, the text is a library, and this function of it runs.
-        `check` is called every few milliseconds, and may pause. Raises ScriptLimit, or what `call` or `check` raises.
+        `arguments` has KEYS, then ARGV. `call` runs the script's commands; without it, the script is only compiled. `seed`
+        seeds `math.random`. With `function`, the text is a library, and that function of it runs. `check` is called every few
+        milliseconds, and may pause the script.
+
+        Raises ScriptLimit, or whatever `call` or `check` raises.
         """
         # hot path
         assert not self.is_in_use, "a script runs no script"
@@ -153,7 +156,9 @@ class Interpreter:
             del raised  # or it would form a circle with its traceback
 
     def _stop_clock(self) -> Work:
-        """While the script waits, the processor works for others."""
+        """Stops counting the script's processor time when its fiber begins to wait, and returns a function that resumes the
+        count. The processor works for others in between.
+        """
         used_s = thread_time() - self._began_s
         self.ticker.stop()
         self.ticker.turn_hook_on()  # a script that always waits before the next tick has a limit, too
@@ -165,14 +170,18 @@ class Interpreter:
         return go_on
 
     def _make_room(self, passed_bytes: int) -> None:
-        """Raises ScriptLimit."""
+        """Raises the script's memory limit, so that it can handle arguments or a reply of this size. Raises ScriptLimit if
+        the size exceeds PASSED_BYTES_MAX.
+        """
         if passed_bytes > PASSED_BYTES_MAX:
             raise ScriptLimit(b"memory")
         self._bytes_max += COPIES * (passed_bytes - self._passed_bytes)
         self._passed_bytes = passed_bytes
 
     def hold(self, size: int) -> None:
-        """For `call`: the caller keeps so many bytes for the script, which count towards its memory. Raises ScriptLimit."""
+        """Counts `size` bytes that the caller keeps for the running script towards the script's memory limit. The size
+        replaces that of the previous call. Raises ScriptLimit if the script is now over its limit.
+        """
         self._bytes_max = self._bytes_max + self._held_bytes - size
         self._held_bytes = size
         if self._lua.get_memory_used() > self._bytes_max:
@@ -185,7 +194,9 @@ class Interpreter:
         check: Callable[[], None] | None = None,
         time_ms_max: int | None = None,
     ) -> bytes:
-        """Raises CommandError if it cannot be compiled. Returns the functions of a library, as an encoded reply."""
+        """Compiles a script or a library, and raises CommandError if that fails. For a library, it returns the registered
+        functions as an encoded reply.
+        """
         reply = self.run(text, (), 0, None, 2, 0, check, b"" if is_library else None, time_ms_max)
         if reply[:1] == b"-":
             raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))
@@ -196,7 +207,9 @@ class Interpreter:
         return self._lua.get_memory_used(total=True) or 0
 
     def close(self) -> None:
-        """Frees Lua's memory now. The garbage collector of a node would hardly ever find the circle through Lua."""
+        """Frees Lua's memory now. The interpreter is part of a reference cycle through Lua, which the garbage collector of a
+        node would hardly ever find.
+        """
         self.ticker.close()
         del self._lua, self._enter
 
@@ -234,7 +247,9 @@ class Interpreter:
         self._enter = enter
 
     def _collect(self) -> None:
-        """It takes as long as to make the garbage did, so it pauses, too. The outcome of the script stays what it is."""
+        """Collects Lua's garbage after a script, and opens a new Lua state if too much memory is still in use. This can take
+        as long as the script did, so it pauses like a script. It does not change the script's outcome.
+        """
         raised = self._raised
         for _ in range(2):  # a cycle that is under way keeps what it has seen
             while not self._lua.execute(b"return collectgarbage('step')"):
@@ -252,6 +267,9 @@ class Interpreter:
         self._lua.set_max_memory(0)
 
     def _is_late(self) -> bool:
+        """Calls the script's `check`, and returns whether the script has to stop, because something has raised or its time is
+        up. Lua's hook calls this.
+        """
         try:
             if self._check is not None and self._raised is None:
                 self._check()
@@ -261,7 +279,9 @@ class Interpreter:
         return self._raised is not None or 1000 * (thread_time() - self._began_s) > self._time_ms_max
 
     def _command(self, protocol: int, *line: bytes) -> bytes | None:
-        """None stops the script."""
+        """Runs a command for Lua, and returns its encoded reply. The arguments that `_take` has collected come before `line`.
+        After an exception it returns None, which stops the script.
+        """
         # hot path
         self._lua.set_max_memory(0)
         try:
@@ -277,7 +297,9 @@ class Interpreter:
         return reply
 
     def _take(self, *parts: bytes) -> None:
-        """A slice for `_command` or `_joined`: the time that lupa needs grows with the square of the number of arguments."""
+        """Collects some arguments for the next call of `_command` or `_joined`. Lua passes long lists in slices, because
+        lupa's time grows with the square of the number of arguments.
+        """
         self._line += parts
 
     def _joined(self, separator: bytes) -> bytes:
@@ -310,7 +332,7 @@ _INTERPRETERS: list[Interpreter] = []
 
 
 def interpreter() -> Interpreter:
-    """One in which no script waits."""
+    """Returns an interpreter of the pool that is not in use, and adds a new one if all are busy."""
     # hot path
     for each in _INTERPRETERS:
         if not each.is_in_use:

@@ -17,10 +17,8 @@ Tokens: TypeAlias = tuple[bytes | float | None, ...]
 
 ARRAY, MAP, END, NULL = ((None, code) for code in range(1, 5))
 AGAIN = None, 5  # the tokens so far are void
-OFFSET, MISTAKE = (
-    (None, 6),
-    (None, 7),
-)  # one of them is last: with the number of bytes that were read, or with a message
+# The last token is OFFSET, with the number of bytes that were read, or MISTAKE, with a message.
+OFFSET, MISTAKE = (None, 6), (None, 7)
 
 PIECE_BYTES = 8 * 1024  # of a string: some milliseconds if it is all escapes
 DIGITS_MAX = 1024 * 1024  # of a number, which cannot be read in pieces
@@ -46,11 +44,13 @@ _WORDS: dict[bytes, tuple[str, Tokens]] = {
 
 
 class Mistake(Exception):
-    """In the text, with the message of Redis."""
+    """The text is malformed. The message is the one that Redis gives."""
 
 
 class JsonReader:
-    """Lua CJSON 2.1 takes any bytes in a string, and the numbers of C."""
+    """Splits a JSON text into tokens, as Lua CJSON 2.1 does. Like that library, it accepts any bytes in a string, and the
+    number formats of C.
+    """
 
     def __init__(self, text: bytes, depth_max: int, takes_invalid_numbers: bool) -> None:
         self._text = text
@@ -61,7 +61,9 @@ class JsonReader:
         self._value: Tokens = ()
 
     def read(self) -> Iterator[Tokens]:
-        """Raises Mistake."""
+        """Yields the tokens of the text, and at last OFFSET with the number of bytes read. An empty tuple gives the caller a
+        chance to pause. Raises Mistake if the text is malformed.
+        """
         if len(self._text) >= 2 and 0 in self._text[:2]:
             raise Mistake("JSON parser does not support UTF-16 or UTF-32")
         closing: list[str] = []  # for each open array or object
@@ -102,6 +104,7 @@ class JsonReader:
             raise Mistake(f"Expected {what} but found {self._kind} at character {self._first + 1}")
 
     def _next(self) -> Iterator[Tokens]:
+        """Reads the next token into `_kind` and `_value`. It yields only empty tuples, at which the caller may pause."""
         text = self._text
         began = self._at
         at = self._first = _end_of(_SPACE, text, began, len(text))
@@ -170,7 +173,10 @@ _CONSTANTS: dict[int, Tokens] = {0xC0: NULL, 0xC2: (False,), 0xC3: (True,)}
 
 
 def read_msgpack(text: bytes, at: int, most: float) -> Iterator[Tokens]:
-    """Up to `most` values. cmsgpack takes any bytes in a string and any value as a key, and no extensions. Raises Mistake."""
+    """Yields the tokens of up to `most` MessagePack values from offset `at`, and at last OFFSET with the position behind
+    them. Like cmsgpack, it accepts any bytes in a string and any value as a key, but no extension types. Raises Mistake if
+    the data is malformed.
+    """
 
     def take(size: int) -> bytes:
         nonlocal at

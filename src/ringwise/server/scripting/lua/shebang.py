@@ -8,7 +8,9 @@ _FLAGS = {b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cro
 
 
 def flags_of(text: bytes) -> set[bytes] | None:
-    """Those of a first line such as `#!lua flags=no-writes`; None if there is no such line. Raises CommandError."""
+    """Returns the flags in a script's first line, such as `#!lua flags=no-writes`, or None if the script does not begin with
+    `#!`. Raises CommandError if the line is malformed or has an unknown flag.
+    """
     if text[:2] != b"#!":
         return None
     line, end, _ = text.partition(b"\n")

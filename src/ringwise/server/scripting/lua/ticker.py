@@ -25,7 +25,9 @@ _library.lua_sethook.argtypes = [ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int,
 
 
 class _Clock:
-    """One thread ticks for all interpreters of a process. It sleeps while no script runs."""
+    """The one thread of a process that turns on the hooks of all running interpreters, every TICK_S. It sleeps while no
+    script runs.
+    """
 
     def __init__(self) -> None:
         self.running: set[Ticker] = set()
@@ -53,16 +55,20 @@ class Ticker:
         self._wanted = _clock().wanted
         self._threads: dict[int, int] = {}  # addresses, by depth (coroutines.lua)
         self._hook = 0  # its address
-        self._lock = threading.Lock()  # held while they are used, since Lua may be about to free them
+        self._lock = threading.Lock()  # held while the addresses are used, since Lua may be about to free the threads
 
     def watch(self, thread: int) -> None:
-        """Takes the address of a Lua thread with a hook. The thread before may be freed afterwards."""
+        """Makes the Lua thread at this address the only one to be interrupted, remembers its hook, and turns the hook off for
+        now. Lua may free the previously watched threads afterwards.
+        """
         with self._lock:
             self._threads, self._hook = {0: thread}, _library.lua_gethook(thread)
         self.turn_hook_off()
 
     def watch_coroutine(self, depth: int, name: bytes) -> None:
-        """`name` is like `thread: 0x55d0`. The coroutine that had this depth may be freed afterwards."""
+        """Adds a Lua coroutine to the threads that are interrupted. `name` has its address, as in `thread: 0x55d0`. It
+        replaces the coroutine at the same nesting depth, which Lua may free afterwards.
+        """
         with self._lock:
             self._threads[depth] = int(name.removeprefix(b"thread: "), 16)
 
@@ -81,7 +87,7 @@ class Ticker:
         self._running.discard(self)
 
     def close(self) -> None:
-        """All Lua threads may be freed afterwards."""
+        """Forgets all watched Lua threads, so that Lua may free them."""
         with self._lock:
             self._threads = {}
 

@@ -34,9 +34,8 @@ BATCH_TOKENS = 1000
 # What msgspec makes of so much JSON has at most about as many bytes as a script may use. A bracket weighs as three commas.
 JSON_BYTES_MAX = 2 * 1024 * 1024
 JSON_COMMAS_MAX = 300_000
-MSGPACK_BYTES_MAX = (
-    16 * 1024
-)  # its keys can be arrays with equal hashes, whose time grows with the square of their number
+# The keys of a MessagePack map can be arrays with equal hashes, whose time grows with the square of their number.
+MSGPACK_BYTES_MAX = 16 * 1024
 MSGPACK_DEPTH_MAX = 1000
 
 _MINUS_ZERO = re.compile(rb"-0(?![^\s,\]}])")  # msgspec makes 0 of it
@@ -47,7 +46,9 @@ _DIFFERS = "Redis would make something else of the text"
 
 
 class Values:
-    """What one interpreter offers to Lua. Those that return strings lift its limit of memory."""
+    """The JSON and MessagePack functions that one interpreter offers to Lua. Each function that returns strings first lifts
+    Lua's memory limit, because lupa does not survive a refused allocation.
+    """
 
     def __init__(self, lift_limit: Callable[[], None]) -> None:
         self._lift_limit = lift_limit
@@ -58,7 +59,9 @@ class Values:
         return {each.__name__.encode(): each for each in offered}
 
     def read_json(self, text: bytes, depth_max: int, takes_invalid_numbers: object) -> Tokens:
-        """This and the next two return the length of a batch, and its tokens."""
+        """Starts to decode a JSON text, and returns the first batch of tokens, preceded by their number. `next_tokens`
+        returns the later batches in that form.
+        """
         exact = _in_batches(JsonReader(text, depth_max, bool(takes_invalid_numbers)).read())
         self._batches = _first_by_msgspec(_decode_json, text, depth_max, exact)
         return self.next_tokens()
@@ -78,13 +81,15 @@ class Values:
         self._batches = iter(())
 
     def escaped(self, text: bytes) -> bytes:
-        """As cjson writes it between quotes. Bytes that are no UTF-8 stay as they are."""
+        """Returns a string with the JSON escapes that cjson writes, without the surrounding quotes. Bytes that are not valid
+        UTF-8 stay as they are.
+        """
         self._lift_limit()
         escaped = json.encode(text.decode("latin-1"))[1:-1].decode().encode("latin-1")
         return escaped.replace(b"/", b"\\/").replace(b"\x7f", b"\\u007f")
 
     def packed(self, number: float) -> bytes:
-        """In the shortest form that keeps it."""
+        """Encodes a Lua number in MessagePack, as an integer or as the shortest float that keeps its value."""
         self._lift_limit()
         if -(2**63) <= number < 2**63 and number == int(number):
             return msgpack.encode(int(number))
@@ -112,6 +117,9 @@ def _decode_msgpack(text: bytes) -> object:
 def _first_by_msgspec(
     decode: Callable[[bytes], object], text: bytes, depth_max: int, exact: Iterator[Tokens]
 ) -> Iterator[Tokens]:
+    """Yields the tokens of a text in batches, as msgspec decodes it. If msgspec fails or would differ from Redis, this yields
+    AGAIN, and then the batches of the slower reader `exact`.
+    """
     try:
         yield from _flattened(decode(text), depth_max, len(text))
     # ValueError: also no UTF-8. TypeError: a map as a key. OverflowError: a date
@@ -121,7 +129,9 @@ def _first_by_msgspec(
 
 
 def _flattened(value: object, depth_max: int, size: int) -> Iterator[Tokens]:
-    """Raises ValueError."""
+    """Yields the tokens of a decoded value in batches, and at last OFFSET with `size`. Raises ValueError if the value is
+    nested too deeply, or has something that Redis would decode differently.
+    """
     # hot path
     batch: list[bytes | float | None] = []
     add = batch.append
