@@ -17,7 +17,9 @@ class CommandError(Refused):
 
 
 class FailedAfterWrite(Failure):
-    """A command has failed after some of it was written. What the cause says of "nothing", and its advice, no longer hold."""
+    """A command has failed after a part of it was written. The message quotes the cause, but without its "nothing was …" and
+    "try again", which no longer hold.
+    """
 
     code = UnknownOutcome.code
 
@@ -26,7 +28,7 @@ class FailedAfterWrite(Failure):
 
 
 def is_refusal(failure: Failure) -> bool:
-    """Whether it is certain that no node has applied the operation."""
+    """Returns whether a failure makes it certain that no node has applied the operation."""
     return not failure.unknown if isinstance(failure, Relayed) else isinstance(failure, Refused)
 
 
@@ -35,7 +37,9 @@ def wrong_arity(name: str) -> str:
 
 
 def printable(text: bytes, limit: int = 128) -> str:
-    """Bytes from a client, escaped and cut so that an error message or a log may contain them."""
+    """Returns bytes from a client as text that is safe in an error message or a log: cut to `limit` bytes, and with all but
+    printable ASCII escaped.
+    """
     cut = text[:limit].decode("ascii", "backslashreplace")
     escaped = "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in cut)
     return escaped + ("…" if len(text) > limit else "")

@@ -18,7 +18,7 @@ class Job:
     id: str
     kind: str
     running: bool = True
-    slot: int = 0  # those before it are done
+    slot: int = 0  # the progress: all earlier slots are done
     error: str = ""
     result: dict[bytes | str, Value] = field(default_factory=dict)
 
@@ -27,7 +27,7 @@ class Job:
 class LastBackups:
     """Says when the last backups began, by the node's wall clock. A time is 0 if the node knows of none."""
 
-    good_ms: int = 0  # This one has all acknowledged writes, though it may lack some members.
+    good_ms: int = 0  # A good backup has all acknowledged writes, though it may lack some members.
     complete_ms: int = 0
 
 
@@ -38,50 +38,68 @@ class Jobs(Protocol):
     last_backups: LastBackups
 
     def hold(self, backup: str, document: Document) -> None:
-        """The node deletes no record until its snapshot for this backup (S8)."""
+        """Keeps the node from deleting any record until it has taken its snapshot for this backup (S8)."""
 
     def await_flush(self, done: Callable[[], None]) -> None:
-        """Calls `done` when no flush runs, for which a snapshot and paused steps would have to wait, and the rows of recent
-        FLUSHDBs are gone (S13); or after some seconds."""
+        """Calls `done` when no memtable flush is running and the rows of recent FLUSHDBs are gone (S13), or at the latest
+        after some seconds. A backup waits for this first, because its snapshot and the paused steps would otherwise wait for
+        the flush.
+        """
 
     def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
-        """No step on a group begins to write here. Calls `done` when none does. Raises Refused if the hold has ended."""
+        """Stops steps on groups of keys from beginning to write on this node, and calls `done` when none is writing any more.
+        Raises Refused if the backup's hold on records has ended.
+        """
 
     def resume_steps(self, backup: str) -> None:
-        """Raises Refused if they have gone on already."""
+        """Lets the steps that `pause_steps` has stopped for this backup go on. Raises Refused if they have already resumed."""
 
     def await_cut(self, done: Callable[[], None]) -> None:
-        """While steps are paused, calls `done` only when the snapshot that was just begun gets no more writes."""
+        """Calls `done` when the snapshot that was just begun takes no more writes. If steps are not paused, it need not wait."""
 
     def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
-        """Saves a snapshot, and verifies it. With `finish`, it counts at once. Raises Refused if the hold has ended."""
+        """Starts a job that saves a snapshot into the directory and verifies it. With `finish`, the snapshot counts as a
+        backup at once, and otherwise only after `end_backup`. Raises Refused if the backup's hold on records has ended.
+        """
 
     def stage(self, backup: str) -> Job:
-        """As `back_up`, but the node keeps the snapshot only for a while, for `read`. The result lists its files."""
+        """Starts a job that takes and verifies a snapshot, which the node keeps only for a while, so that `read` can fetch
+        it. The job's result lists the snapshot's files.
+        """
 
     def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
-        """Reads a piece of a file of that snapshot. Without a name, it only makes the node keep it longer. Raises Refused."""
+        """Reads a piece of the file `name` in a staged snapshot, and passes the bytes or a Failure to `done`. With an empty
+        name, it only makes the node keep the snapshot longer. Raises Refused if the node has no such snapshot or file.
+        """
 
     def end_backup(self, backup: str, *, keep: bool) -> Job:
-        """Makes the last snapshot count, or removes it. Raises Refused if it is not of this backup."""
+        """Starts a job that makes the last snapshot count as a backup if `keep` is set, and otherwise removes it. Raises
+        Refused if that snapshot belongs to another backup.
+        """
 
     def note_backup(self, began_ms: int, is_complete: bool, done: Callable[[Failure | None], None]) -> None:
         """Stores the time of a good backup in `last_backups`, also while a job runs."""
 
     def verify(self, document: Document) -> Job:
-        """Flushes the memtable, and computes the root of the Merkle tree from the disk."""
+        """Starts a job that flushes the memtable, and computes the root of the Merkle tree from the disk."""
 
     def compact(self) -> Job:
-        """Gives back the space of overwritten and removed records."""
+        """Starts a job that gives back the disk space of overwritten and removed records."""
 
     def flushes(self) -> bytes:
-        """Returns the notes of the flushes that this node keeps, as JSON, without their documents (S13)."""
+        """Returns, as JSON, the notes on the FLUSHDBs and FLUSHALLs whose data this node keeps for an undo. Their topology
+        documents are left out (S13).
+        """
 
     def topology_before(self, epoch: int) -> bytes:
-        """Returns the document of one of these notes. Raises Refused."""
+        """Returns the encoded topology document from before a FLUSHDB or FLUSHALL whose data this node keeps. Raises Refused
+        if no such flush has this epoch.
+        """
 
     def stage_flush(self, backup: str, flush: int) -> Job:
-        """Works as `stage`, for the snapshot that has the rows of a flush."""
+        """Starts a job that stages the snapshot with the rows that a FLUSHDB or FLUSHALL has removed, so that `read` can
+        fetch it. The job's result lists the snapshot's files.
+        """
 
     def erase_flushes(self) -> Job:
-        """Erases all flushed data."""
+        """Starts a job that erases all data that the node has kept to undo a FLUSHDB or FLUSHALL."""

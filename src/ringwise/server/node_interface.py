@@ -14,7 +14,7 @@ Node: TypeAlias = core.Node | BucketView
 
 
 def default_level(node: Node) -> Level:
-    """R2: the level if neither request, connection nor bucket has one."""
+    """Returns the consistency level to use if neither the request, the connection nor the bucket sets one (R2)."""
     name = node.config.default_level
     return Level.parse(name.encode()) if name else node.bucket.default
 
@@ -28,7 +28,7 @@ def members_up(node: Node) -> set[NodeId]:
 
 
 def document_of(node: Node) -> Document:
-    """Raises NotReady if the node is in no cluster."""
+    """Returns the node's topology document. Raises NotReady if the node is not in a cluster yet."""
     if node.topology.document is None:
         raise NotReady
     return node.topology.document

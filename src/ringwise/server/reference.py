@@ -34,7 +34,7 @@ _WITHOUT_EFFECT = "asking", "client no-evict", "client no-touch", "client unpaus
 
 
 def reference() -> str:
-    """The whole document."""
+    """Returns the Markdown text of docs/reference/commands.md."""
     return "\n".join(_lines()) + "\n"
 
 
@@ -63,13 +63,15 @@ def _lines() -> Iterator[str]:
 
 
 def _by_name() -> list[tuple[str, Command]]:
-    """All commands and subcommands, sorted."""
+    """Returns all commands and subcommands with their full names, such as "client list", sorted by name."""
     inner = {f"{name} {sub.name}": sub for name, each in TABLE.commands.items() for sub in each.subcommands}
     return sorted((TABLE.commands | inner).items())
 
 
 def _names(names: list[str]) -> str:
-    """Subcommands stand behind one name of their command."""
+    """Formats command names as a Markdown list with commas. Several subcommands of one command stand in parentheses behind
+    its name.
+    """
     inner: dict[str, list[str]] = {}
     for name in names:
         command, *rest = name.upper().split()
@@ -81,7 +83,9 @@ def _names(names: list[str]) -> str:
 
 
 def _refused(commands: dict[str, str]) -> Iterator[str]:
-    """Commands with the same reason in one row."""
+    """Yields the lines of the section on refused commands, given the reason for each. Commands with the same reason share a
+    row of its table.
+    """
     yield "## Refused\n\nThe error gives the same reason.\n\n| command | it is refused because it |\n| --- | --- |"
     alike: dict[str, list[str]] = {}
     for name in sorted(commands):

@@ -29,7 +29,9 @@ _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
 
 @planned
 def load(call: Call, _name: bytes, *words: bytes) -> Value:
-    """FUNCTION LOAD [REPLACE] code."""
+    """Runs FUNCTION LOAD [REPLACE] code, which stores a library in the topology document, and returns the library's name. It
+    is refused if another library has one of its functions, or if the library exists and REPLACE is missing.
+    """
     *options, code = words
     if [each.upper() for each in options] not in ([], [b"REPLACE"]):
         raise CommandError(f"ERR Unknown option given: {printable(options[0])}")
@@ -74,7 +76,9 @@ def delete(call: Call, _name: bytes, library: bytes) -> Value:
 
 
 def _asks_every_primary(call: Call) -> bool:
-    """Whether the client may be in cluster mode. All but the first node that it asks then find the change made."""
+    """Returns whether the client may be in cluster mode, in which it sends FUNCTION LOAD and DELETE to every primary. All
+    nodes but the first then find the change already made, which must not be an error.
+    """
     client = call.client
     node = call.node
     if client.profile.on_cluster_port:
@@ -92,7 +96,9 @@ def flush(call: Call, _name: bytes, *words: bytes) -> Value:
 
 
 def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> Value:
-    """The members may be asked more than once, so a change that has taken effect must then find nothing to do."""
+    """Changes the function libraries in the topology document, waits until the members have agreed, and returns `reply`. The
+    agreement may be tried several times, so a change that has already taken effect is not applied again.
+    """
     made: list[list[Library]] = []
 
     def following(document: Document) -> Document | None:

@@ -17,9 +17,8 @@ from ringwise.wire.resp import Request
 
 T = TypeVar("T")
 Changes: TypeAlias = list[tuple[bytes, str]]  # keys with their kinds, in the order of Redis's events
-Declaration: TypeAlias = Callable[
-    [Request], Changes
-]  # it gets a line that has the right number of words, and may be wrong
+# Returns the changes of a command line. The line has the right number of words, but may be wrong otherwise.
+Declaration: TypeAlias = Callable[[Request], Changes]
 
 
 def on(kind: str, keys: slice = slice(1, 2)) -> Declaration:
@@ -41,12 +40,16 @@ def _set(line: Request) -> Changes:
 
 
 def _zadd(line: Request) -> Changes:
-    """INCR has one score and one member behind it."""
+    """Returns the change that a ZADD line makes to its key: "zincr" with the option INCR, and otherwise "zadd". INCR takes
+    only one score and one member, so a long line cannot have it.
+    """
     return [(line[1], "zincr" if len(line) < 12 and _has(b"INCR", line[2:-2]) else "zadd")]
 
 
 def _by_time(width: int, with_time: str, without: str) -> Declaration:
-    """HGETEX and HSETEX, which have so many words for each field."""
+    """Returns the function that finds the change of an HGETEX or HSETEX line. Its kind is `with_time` if the line sets an
+    expiry, and otherwise `without`. `width` is the number of words for each field.
+    """
 
     def changes(line: Request) -> Changes:
         at = fields_at(line)
@@ -149,7 +152,9 @@ def _changes_of(line: Request) -> Changes:
 
 
 def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -> bytes:
-    """Runs the command of a view in a step, and adds its events. Returns its reply."""
+    """Calls `run`, which runs the view's command within a step, and returns its encoded reply. The key events of the command
+    are found by comparing its keys before and after, and are added to the announcement.
+    """
     line = view.arguments
     wall_ms = view.wall_ms
     changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
@@ -174,12 +179,16 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
 
 
 def kinds_of_changes(line: Request) -> dict[bytes, str]:
-    """By key: the first one on which the command has events."""
+    """Returns the kind of change that a command line makes to each of its keys. If it makes several to one key, the first
+    counts.
+    """
     return dict(reversed([*_changes_of(line)]))
 
 
 def announce_operation(announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
-    """As `announce`, for one operation of a command on several groups (R17). `name`: of its kind."""
+    """Calls `run`, which applies one operation to a key, adds the resulting key events to the announcement, and returns the
+    operation's result. It serves commands on several groups of keys (R17). `name` is the kind of change.
+    """
     kind = KINDS[name]
     record = view.read(key)
     if (before := kind.look(record, view.wall_ms)) is None:
@@ -194,13 +203,18 @@ def announce_operation(announcement: Announcement, view: View, key: bytes, name:
 
 
 def labelled(step: Step, view: View, key: bytes, is_elsewhere: bool) -> Step:
-    """An operation of a plan, with the kind of its command. `is_elsewhere`: the key is in another bucket."""
+    """Returns a step of a plan, labelled with the kind of change that the plan's command makes to the key, so that the owner
+    can send key events. Without such a change, the step is returned as it is. `is_elsewhere` says that the key is in another
+    bucket, as the target of MOVE is.
+    """
     kinds = [kind for each, kind in _changes_of(view.arguments) if each == key]
     return LabelledStep(step.name, step.arguments(), kinds[-is_elsewhere]) if kinds else step
 
 
 def announce_misses(announcement: Announcement, view: View, table: CommandTable) -> None:
-    """Of a command in a step that only reads."""
+    """Adds a "keymiss" event for each absent key of the view's command, which runs within a step. It does nothing for a
+    command that may write, or for a script.
+    """
     command, line = table.innermost(view.arguments)
     for key in command.keys_of(line) if command is not None and command.only_reads and not command.is_script else ():
         if view.visible(key) is None:

@@ -38,7 +38,12 @@ def run_script(
     is_read_only: bool,
     function: bytes | None = None,
 ) -> Value:
-    """`flags`: None for a script that declares none."""
+    """Runs a Lua script within a step, and returns its encoded reply. With `function`, the text is a library, and that
+    function of it runs.
+
+    The first `key_count` arguments are KEYS. `flags` are those that the script declares, such as no-writes, or None if it has
+    no `#!` line. Raises OverLimit if the script is stopped at a limit.
+    """
     # hot path
     if not 0 <= key_count <= len(arguments):
         raise CommandError(
@@ -74,7 +79,9 @@ def run_script(
 
 
 def _noted(client: Client, line: Request) -> Request:
-    """Keeps the script for EVALSHA. Raises a Failure."""
+    """Checks and compiles the script of an EVAL line if this node does not know it yet, and keeps it for EVALSHA. Returns the
+    line unchanged. Raises a Failure if the script is invalid or too long.
+    """
     if client.node.scripts.get(digest_of(line[1])) is None:
         _check(client, line[1])
         _compile(client.node, line[1])
@@ -83,7 +90,9 @@ def _noted(client: Client, line: Request) -> Request:
 
 
 def _with_text(node: Node, line: Request) -> Request:
-    """The node that runs a script gets its text. Raises a Failure."""
+    """Returns an EVALSHA line with the script's text in place of its digest, for the node that will run it. Raises
+    CommandError (NOSCRIPT) if this node does not know the digest.
+    """
     text = node.scripts.get(line[1].lower())
     if text is None:
         raise CommandError(NO_SCRIPT)
@@ -98,7 +107,7 @@ def _check(client: Client, text: bytes) -> None:
 
 
 def _compile(node: Node, text: bytes) -> None:
-    """Raises CommandError."""
+    """Compiles a script without running it, and raises CommandError if it is not valid Lua. It may pause for other clients."""
     with node.scripts.on_groups:
         node.slices.check()
         interpreter().check(text, False, node.slices.check, node.config.script_ms_max)
@@ -120,8 +129,10 @@ def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only
 
 
 def _with_code(node: Node, line: Request) -> Request:
-    """With the code of the library in place of the name, and the name and the flags at the end. The case of the name matters
-    only between functions that differ in nothing else."""
+    """Returns an FCALL line with the code of the function's library in place of its name, and with the name and the flags
+    appended. The letter case of the name matters only between functions that differ in nothing else. Raises CommandError if
+    the function is not found.
+    """
     found = []
     wanted = line[1].lower()
     for library in document_of(node).libraries:
@@ -181,5 +192,5 @@ def script_flush(call: Call, _name: bytes, *words: bytes) -> Value:
 
 
 def script_kill(_call: Call) -> None:
-    """A script ends by itself, at its time limit."""
+    """Answers SCRIPT KILL with the error NOTBUSY. No script needs killing, because each ends by itself at its time limit."""
     raise CommandError("NOTBUSY No scripts in execution right now.")

@@ -83,14 +83,18 @@ HANDSHAKE = "noscript loading stale fast no_auth"
 
 
 def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, summary: str, **more: Any) -> Command:
-    """A command is in the group that Redis has for it. One on all keys, or one that may block, waits for those before it."""
+    """Returns one entry of the command table, with audit logging if the command needs it. Its group is the one that Redis has
+    for it. A command that uses all keys, or may block, waits for the earlier commands of its connection.
+    """
     more = {"group": GROUPS.get(name, "ringwise"), "barrier": "all_keys" in more or "blocking" in flags, **more}
     command = audited(Command(name, arity, flags, keys, handler, summary=summary, **more))
     return cluster.unless_hidden(command) if name == "cluster" else command
 
 
 def _family(name: str, flags: str, rows: Sequence[Command], summary: str, alone: Handler | None = None) -> Command:
-    """A command with subcommands. `alone` runs if it names none."""
+    """Returns the table entry of a command with subcommands, whose handler picks one of `rows`. `alone` handles a line that
+    names no subcommand; without it, such a line is an error.
+    """
     rows = tuple(dataclasses.replace(each, group=GROUPS.get(name, "ringwise"), parent=name) for each in rows)
     dispatch = with_subcommands(name, rows)
     handler = dispatch if alone is None else lambda call: (dispatch if call.arguments[1:] else alone)(call)
@@ -252,13 +256,15 @@ XINFO = (
 
 
 def _inner_keys(arguments: list[bytes]) -> list[bytes]:
-    """The keys of the command inside RW.AT. Another RW.AT inside is refused, so it has none."""
+    """Returns the keys of the command inside an RW.AT line. A nested RW.AT is refused later, so it has no keys."""
     inner = arguments[2:]
     return TABLE.keys_of(inner) if inner and inner[0].lower() != b"rw.at" else []
 
 
 def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list[bytes]:
-    """The keys behind their number, which is the argument `at`. A command that `stores` names its destination first."""
+    """Returns the keys of a command line that gives their number at index `at`, followed by the keys. With `stores`, the
+    destination at index 1 comes first. An invalid number yields no further keys.
+    """
     count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() and len(arguments[at]) < 20 else 0
     keys = arguments[at + 1 : at + 1 + count] if at + count < len(arguments) else []  # else the command is refused
     return arguments[1 : 1 + stores] + keys
@@ -694,5 +700,5 @@ TABLE = CommandTable((
 ))
 # fmt: on
 
-forwarded_commands = partial(group_step.forwarded, TABLE)  # this and the next are for `Node`
+forwarded_commands = partial(group_step.forwarded, TABLE)  # `Node` gets both, to run the commands that other nodes send
 part_commands = partial(ItemView.of, TABLE)

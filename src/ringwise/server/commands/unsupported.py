@@ -46,7 +46,7 @@ SUBCOMMANDS: dict[str, dict[str, str]] = {
 
 
 def unknown_subcommand(name: str, subcommand: bytes) -> str:
-    """The error for a subcommand that is not served, with the reason if Redis has the subcommand."""
+    """Returns the error text for a subcommand that is not served. It gives the reason if Redis has that subcommand."""
     reason = SUBCOMMANDS.get(name, {}).get(subcommand.lower().decode("ascii", "replace"))
     if reason is not None:
         return f"ERR {name.upper()} {subcommand.decode().upper()} is not served: it {reason}"
@@ -54,7 +54,9 @@ def unknown_subcommand(name: str, subcommand: bytes) -> str:
 
 
 def unknown_command(arguments: Request) -> str:
-    """The error for a command that is not served: with the reason if Redis has the command, else in Redis's words."""
+    """Returns the error text for a command that is not served. It gives the reason if Redis has the command, and otherwise
+    uses Redis's words for an unknown command.
+    """
     name = arguments[0][:128].decode("utf-8", "backslashreplace")
     known = name.lower()
     if known in NEVER:

@@ -96,7 +96,9 @@ def deluser(call: Call, _name: bytes, *names: bytes) -> Value:
 
 @planned
 def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"") -> Value:
-    """ACL LOAD text [PRUNE]. The users of the text replace those of the same names. PRUNE removes all others."""
+    """Runs ACL LOAD text [PRUNE], and returns the number of users in the text. These replace the users of the same names.
+    PRUNE removes all others except the default user.
+    """
     if text is None:
         raise Refused("This Redis instance is not configured to use an ACL file; use 'ringwise user load FILE'")
     if option.upper() not in (b"", b"PRUNE"):
@@ -111,7 +113,10 @@ def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"
 
 
 def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
-    """The members may be asked more than once, so a change that has taken effect must then find nothing to do."""
+    """Changes the users in the topology document, and waits until the members have agreed. `changes_of` computes the changes
+    from a document. The agreement may be tried several times, so a change that has already taken effect is not applied again.
+    A client that removes its own user is disconnected after the reply.
+    """
     made: list[list[User]] = []
 
     def following(document: Document) -> Document | None:
@@ -145,7 +150,9 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
 
 
 def _check_name(table: CommandTable, rule: str) -> None:
-    """A rule may name a command of Redis that is not served, so that the users of a Redis can be loaded. Raises ValueError."""
+    """Raises ValueError unless a rule such as "+get" or "-@write" names a known command or category. Commands of Redis that
+    Ringwise does not serve are accepted, so that the users of a Redis server can be loaded.
+    """
     if rule[1:].startswith("@"):
         is_known = rule[2:] in CATEGORIES
     else:
@@ -185,7 +192,9 @@ def cat(call: Call) -> None:
 
 @planned
 def dryrun(call: Call, _name: bytes, name: bytes, *words: bytes) -> Value:
-    """In the bucket that a connection of the user begins with."""
+    """Answers ACL DRYRUN: OK if the user may run the command, and otherwise the reason why not. The command is judged in the
+    bucket that a new connection of that user has selected.
+    """
     rights = rights_of(document_of(call.node), name)
     (command, line) = call.table.innermost(list(words))
     if rights is None:

@@ -38,7 +38,9 @@ _LOGGED: dict[str, set[bytes] | None] = {
 
 
 def without_secrets(line: Request) -> Request:
-    """A command line as logs may show it."""
+    """Returns a command line as logs may show it, with the passwords and other sensitive arguments of ACL and RW.RESTORE
+    redacted.
+    """
     match [word.upper() for word in line[:2]]:
         case [b"ACL", b"SETUSER"]:
             return [*line[:2], *map(redacted, line[2:3]), *map(logged, line[3:])]
@@ -75,7 +77,9 @@ class _AuditedCall(Call):
 
 
 def audited(command: Command) -> Command:
-    """The same command, with its lines in the log."""
+    """Returns a copy of a command whose handler writes to the audit log before it runs, and again if it fails. A command that
+    is never audited is returned unchanged.
+    """
     if command.name not in _LOGGED:
         return command
     subcommands = _LOGGED[command.name]

@@ -33,14 +33,18 @@ INT_MAX = 2**31 - 1  # Redis's own limit, which its error names
 
 
 def select(call: Call) -> None:
-    """SELECT: a number from 0 to 15, as in Redis, or a name."""
+    """Runs SELECT, which switches the connection to a bucket. The argument is a number from 0 to 15, as in Redis, or a
+    bucket's name.
+    """
     label = call.arguments[1].decode("utf-8", "replace")
     call.client.select(_bucket(call, label) if buckets.is_name(label) else numbered_bucket(call, call.arguments[1]))
     call.reply(OK)
 
 
 def numbered_bucket(call: Call | View, text: bytes) -> Node:
-    """The node with the bucket of that number."""
+    """Returns the node's view of the bucket whose number is `text`. Raises CommandError, in Redis's words, unless that is a
+    number from 0 to 15.
+    """
     number = integer_of(text)
     if not -INT_MAX - 1 <= number <= INT_MAX:
         raise CommandError(f"ERR value is out of range, value must between {-INT_MAX - 1} and {INT_MAX}")
@@ -82,7 +86,9 @@ def _visible(call: Call, document: Document) -> list[BucketRules]:
 
 
 def _usage(call: Call) -> Value:
-    """Keys and bytes are those of one copy of the whole bucket. The requests are those of this node's clients."""
+    """Returns the reply to RW.BUCKET USAGE, with an entry for each bucket that the user may see. Keys and bytes count one
+    copy of the whole bucket. Requests count only this node's clients.
+    """
     wait(call.node.key_counts.update)
     counts = call.node.key_counts.buckets
     usage = []
@@ -147,7 +153,9 @@ def _settings(call: Call, words: Sequence[bytes]) -> Settings:
 
 
 def _check_function(call: Call, policy: str) -> None:
-    """This node must have the merge function; another node that lacks it keeps siblings."""
+    """Raises CommandError if a policy names a merge function that this node lacks. Other nodes are not checked: one that
+    lacks the function keeps siblings.
+    """
     name = policy.removeprefix(buckets.MERGE)
     names = call.node.merging.names
     if name != policy and name not in names:
@@ -158,7 +166,10 @@ def _check_function(call: Call, policy: str) -> None:
 
 
 def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> Value:
-    """Returns the bucket's new rules, or OK if the bucket is dropped (label None)."""
+    """Applies a change of a bucket to the topology document, and returns the bucket's new rules. `label` is None if the
+    bucket is dropped, and the result is then OK. A change that needs an empty bucket first asks all owners whether it has
+    keys.
+    """
     try:
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty as refusal:
@@ -208,7 +219,9 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
 
 
 def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Value:
-    """Removes all keys of the selected bucket, or of each, at once. ASYNC or SYNC, their space is freed in the background."""
+    """Removes all keys of the selected bucket at once, or of every bucket with `of_all`. ASYNC and SYNC make no difference:
+    the space is freed in the background.
+    """
     call.hold_back_others()
     wait(partial(call.node.flush_all if of_all else call.node.flush, is_abandoned=partial(call.is_abandoned, 0)))
     return DONE

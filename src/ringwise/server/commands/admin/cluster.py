@@ -44,12 +44,14 @@ def unless_hidden(command: Command) -> Command:
 
 
 def member_name(member: NodeId) -> str:
-    """Redis names nodes with forty hexadecimal digits."""
+    """Returns a member's ID padded to forty hexadecimal digits, the form in which Redis Cluster names its nodes."""
     return member.hex().ljust(40, "0")
 
 
 def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
-    """Encodes a reply once, until the topology or the state of a member changes."""
+    """Returns a command handler that answers with the result of `describe`. The encoded reply is reused until the topology or
+    the state of a member changes.
+    """
 
     def run(call: Call) -> None:
         clients = call.client.clients
@@ -64,7 +66,10 @@ def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], No
 
 
 def slot_map(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
-    """As `cached`, for a reply from which a client learns the primaries. Ringwise's own tools only look for the members."""
+    """Returns a handler with a cached reply, as `cached` does, for a command from which clients learn the primary of each
+    slot. The handler also has the primaries remember the slots that the map gives them, so that their SCAN lists these.
+    Ringwise's own tools skip that, because they only look for the members.
+    """
     reply = cached(describe)
 
     def run(call: Call) -> None:
@@ -142,10 +147,11 @@ def _shard_node(node: Node, owner: NodeId, port: int, first: bool) -> Value:
 
 
 def nodes(call: Call) -> None:
-    """One line for each member, with the slots whose primary it is.
+    """Answers CLUSTER NODES with one line for each member, which has the slots whose primary it is.
 
-    Lettuce takes these lines as its map. It scans every node in them, and keeps commands waiting for a dead one for as long as
-    it is there. So it gets only the primaries. StackExchange.Redis takes any such lines as a sign of cluster mode.
+    Lettuce takes these lines as its map. It scans every node in them, and keeps commands waiting for a dead node for as long
+    as that is listed. So Lettuce gets only the primaries. StackExchange.Redis takes any such lines as a sign of cluster mode,
+    so it gets an error on a standalone connection.
     """
     if call.client.mode == "standalone" and call.client.profile.library_name.startswith("SE.Redis"):
         raise CommandError(DISABLED)
@@ -176,7 +182,9 @@ def _node_lines(node: Node, cluster: ClusterMap, ports: dict[NodeId, int]) -> st
 
 
 def _failing(node: Node, member: NodeId) -> str:
-    """`fail`: gossip has declared it dead; `fail?`: gossip suspects it, or only this node cannot reach it."""
+    """Returns the failure flag of a member for CLUSTER NODES, with its leading comma, or "" if the member is up. It is `fail`
+    if gossip has declared the member dead. It is `fail?` if gossip suspects the member, or only this node cannot reach it.
+    """
     state = node.liveness.state(member)
     if state >= State.DEAD:
         return ",fail"
@@ -198,7 +206,9 @@ def info(call: Call) -> None:
 
 
 def _info(call: Call, _cluster: ClusterMap | None = None) -> Value:
-    """A slot is ok while a majority of its owners is up: the default level then works for its keys."""
+    """Returns the text of CLUSTER INFO. A slot counts as ok while a majority of its owners in this data centre is up, because
+    the default level then works for its keys.
+    """
     node = call.node
     topology = node.topology
     local = [topology.in_scope(number, LOCAL) for number in range(len(topology.sets))]
@@ -228,7 +238,9 @@ def my_id(call: Call) -> None:
 
 
 def links(call: Call) -> None:
-    """The connections that this node has opened. Each member opens one to every other, so two of these are one link."""
+    """Answers CLUSTER LINKS with the connections that this node has opened to other members. The connections in the opposite
+    direction are not listed.
+    """
     since = call.node.linked_since
     call.answer(
         [
@@ -246,13 +258,15 @@ def links(call: Call) -> None:
 
 
 def replicas(call: Call) -> None:
-    """None: every member is the first owner of some slots, and all are listed as primaries (CLUSTER NODES)."""
+    """Answers CLUSTER REPLICAS with an empty list, because CLUSTER NODES shows every member as a primary. Raises CommandError
+    if the named node is not a member.
+    """
     _member_of(call)
     call.answer([])
 
 
 def count_failure_reports(call: Call) -> None:
-    """1 if this node sees the member down, else 0."""
+    """Answers CLUSTER COUNT-FAILURE-REPORTS with 1 if this node sees the named member as down, and otherwise with 0."""
     call.answer(int(not is_up(call.node, _member_of(call))))
 
 

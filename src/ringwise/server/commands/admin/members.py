@@ -69,7 +69,9 @@ class _Removal(Options):
 
 @planned
 def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
-    """A change answers with the epoch of the topology that has it."""
+    """Runs the subcommand of RW.MEMBERS that `action` names, or lists the members' addresses if there is none. A subcommand
+    that changes the topology answers with the epoch that has the change.
+    """
     node = call.node
     change: Callable[..., None]
     document_of(node)
@@ -121,7 +123,9 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
 
 
 def _aborted(node: Node, document: Document) -> Value:
-    """Adds to the epoch the members that are down: those that the abort has removed, and those that have yet to leave."""
+    """Returns the reply to RW.MEMBERS ABORT. Besides the epoch, it names the members that the abort has removed because they
+    are down, and those that are down and have yet to leave.
+    """
     leaving = [each for each in document.members if not each.weight and each.id not in document.former_ids]
     down: dict[bytes | str, Value] = {
         "removed": [each.name for each in document.former if each.epoch == document.epoch],
@@ -131,7 +135,9 @@ def _aborted(node: Node, document: Document) -> Value:
 
 
 def _addresses(node: Node) -> list[list[Value]]:
-    """Those of the members, by data centre. Clients try them in this order, so the data centre of this node comes first."""
+    """Returns the addresses of the members, in one list for each data centre. Clients try them in this order, so the data
+    centre of this node comes first.
+    """
     addresses: dict[str, list[Value]] = {node.topology.datacenter: []}
     for member in node.topology.members.values():
         host = f"[{member.public_host}]" if ":" in member.public_host else member.public_host  # IPv6
@@ -217,7 +223,9 @@ def _outage(node: Node, document: Document, down: Collection[NodeId]) -> dict[by
 
 
 def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
-    """Of the moves that are left: the slots that each member copies now, and those that new owners have already."""
+    """Returns two fields of RW.MEMBERS STATUS on the unfinished moves. `arriving` has the number of slots that each member is
+    copying now, and `switched` the number that their new owners already have.
+    """
     arriving = Counter[str]()
     switched = 0
     for number, size in document.route_sizes.items() if document.table.routes else ():
@@ -230,7 +238,9 @@ def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
 
 
 def _sets(document: Document) -> dict[bytes | str, Value]:
-    """The sets of owners, if no change is under way."""
+    """Returns two fields of RW.MEMBERS STATUS: the number of distinct sets of owners, and whether regrouping is worthwhile.
+    While a change is under way, it returns no fields.
+    """
     if document.settled:
         return {}
     lists = [document.routes[number].lists[0] for number in set(document.numbers[:SLOTS])]
@@ -241,7 +251,9 @@ def _sets(document: Document) -> dict[bytes | str, Value]:
 
 
 def moves_made(document: Document) -> int:
-    """The moves of slots that have ended since the last plan. 0 if the change has still to be planned."""
+    """Returns how many moves of slots the current change has finished. That is 0 if no change is under way, or if it has yet
+    to be planned.
+    """
     return 0 if document.unplanned or not document.settled else document.planned_moves - document.moves_left()
 
 
@@ -258,7 +270,7 @@ def _plan(call: Call, change: Callable[[Document], Preview]) -> Value:
 
 
 def _keys_in_slot(node: Node) -> float:
-    """On average, by the last count."""
+    """Returns the average number of keys in a slot, over all buckets, according to the last count of keys."""
     return sum(bucket.keys for bucket in node.key_counts.buckets.values()) / SLOTS
 
 

@@ -27,7 +27,10 @@ def monitor(call: Call) -> None:
 
 
 def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request], waiting: Iterable[Request]) -> None:
-    """`waiting`: earlier requests of the sender that have not run yet. A monitor that has lost its right is closed."""
+    """Sends a client's new requests to all other connections that run MONITOR, and closes any monitor that has lost its
+    right. `waiting` has the sender's earlier requests that have not run yet; a SELECT among them decides which bucket is
+    shown.
+    """
     node = reduce(selected_after, waiting, sender.node)
     lines = []
     for request in requests:
@@ -47,7 +50,9 @@ def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request
 
 
 def _without_passwords(table: CommandTable, request: Request) -> Request:
-    """Empty for admin commands, as in Redis, and for unknown ones, which may be misspelled logins."""
+    """Returns a request as MONITOR shows it, with the arguments of a login redacted. Returns an empty list for admin
+    commands, which Redis hides too, and for unknown commands, which may be misspelt logins.
+    """
     command, inner = table.innermost(request)
     if command is None or command.name == "rw.at" or (command.is_family and inner[1:]) or "admin" in command.flags:
         return []

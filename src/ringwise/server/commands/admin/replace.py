@@ -31,14 +31,18 @@ def rw_replace(call: Call, name: bytes = b"STATUS", machine: bytes | None = None
 
 
 def change_machine(call: Call, kind: MachineChange, name: bytes) -> Value:
-    """Changes all members of a machine, and returns their names."""
+    """Applies a change, such as a removal or a replacement, to all members on the named machine. Returns a reply with the
+    machine, the names of its members and the new epoch.
+    """
     call.hold_back_others()
     members, epoch = wait(partial(call.node.change_machine, kind, printable(name, MACHINE_NAME_BYTES_MAX)))
     return {"machine": name, "nodes": [member.name for member in members], "epoch": epoch}
 
 
 def _status(node: Node) -> Value:
-    """The lost members and those in bootstrap, and the progress of this node's own bootstrap."""
+    """Returns the reply to RW.REPLACE STATUS: the lost members, those that are being filled, the number of under-replicated
+    slots, and the progress of this node's own bootstrap.
+    """
     topology = node.topology
     document = topology.document
     return {
@@ -50,7 +54,7 @@ def _status(node: Node) -> Value:
 
 
 def copying(node: Node) -> dict[bytes | str, Value]:
-    """The progress of this node's own bootstrap, and that with each donor."""
+    """Returns the reply fields that show how far this node has copied its data in bootstrap, in total and from each donor."""
     topology = node.topology
     bootstrap = node.bootstrap
     sources: list[Value] = [
@@ -79,7 +83,7 @@ def _names(topology: Topology, members: list[bytes]) -> list[Value]:
 
 
 def under_replicated(node: Node) -> int:
-    """The number of slots with fewer than N complete copies on nodes that are up, as this node sees it."""
+    """Returns the number of slots that have fewer than N complete copies on nodes that are up, as this node sees it."""
     topology = node.topology
     document = topology.document
     if document is None:

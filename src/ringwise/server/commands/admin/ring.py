@@ -66,7 +66,9 @@ def _ring(topology: Topology) -> Value:
 
 
 def fair_shares(weights: dict[bytes, float], copies: int) -> dict[bytes, float]:
-    """The number of slot copies for each node in proportion to its weight, and at most one copy of each slot."""
+    """Divides `copies` slot copies among the nodes in proportion to their weights, and returns each node's share. No node
+    gets more than one copy of every slot; its excess goes to the others.
+    """
     fair: dict[bytes, float] = {}
     rest = dict(weights)
     while rest:

@@ -20,7 +20,7 @@ from ringwise.wire.replies import NULL_ARRAY, Simple, Value
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
 NO_QUORUM = "NOQUORUM neither this node nor one that it has asked is ready"
 RUBY_ASKS = [b"SENTINEL", b"replicas"]  # in this spelling
-SEEKER_MS = 5_000.0  # in this time, it connects to the replica
+SEEKER_MS = 5_000.0  # for so long after its question, Ruby's client is expected to connect to the replica
 
 
 def _service(_call: Call, name: bytes) -> bytes:
@@ -34,7 +34,9 @@ _Service: TypeAlias = Annotated[bytes, _service]
 
 @planned
 def master_address(call: Call, _name: bytes, service: bytes) -> Value:
-    """Without an address, a client asks the next node of its list."""
+    """Answers SENTINEL GET-MASTER-ADDR-BY-NAME with the host and port of a ready node. The reply is null if no node is ready
+    or the service is unknown, and a client then asks the next node of its list.
+    """
     named = wait(call.node.sentinel.ask) if service in SERVICE_NAMES else None
     return [named.public_host, str(named.port)] if named else NULL_ARRAY[call.client.protocol]
 
@@ -52,9 +54,11 @@ def master(call: Call, _name: bytes, service: _Service) -> Value:
 
 @planned
 def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
-    """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs.
+    """Answers SENTINEL REPLICAS with one ready node, or with none if no node is ready. An empty list makes clients ask every
+    other node, also one that hangs.
 
-    Ruby's client refuses a replica whose ROLE is master. It gets the cluster port of this node, where `role` expects it.
+    Ruby's client refuses a replica whose ROLE is master. So it gets the cluster port of this node, where `role` expects it
+    and answers as a replica.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
     if (is_ruby and call.node.readiness.why_not() is not None) or not (named := wait(call.node.sentinel.ask)):
@@ -78,10 +82,12 @@ def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
 
 
 def role(call: Call) -> None:
-    """Every node takes writes. But a client that has come for a replica, as `replicas` describes, finds one.
+    """Answers ROLE with master, because every node takes writes. Only a client that `replicas` has just sent here for a
+    replica is told slave.
 
-    Ruby's handshake may be a bare ROLE, as from any other client. Only its question just before tells it from those. If it comes
-    later, for one more connection of a pool, it is told master, and asks again.
+    The handshake of Ruby's client may be a bare ROLE, like that of any other client, so it is recognised by its recent
+    SENTINEL REPLICAS. If it connects later, for one more connection of a pool, it is told master, and asks the sentinel
+    again.
     """
     client = call.client
     if client.profile.on_cluster_port and _host_of(client) in _seekers(client) and _may_be_ruby(client):
@@ -93,7 +99,9 @@ def role(call: Call) -> None:
 
 
 def _seekers(client: Client) -> dict[str, float]:
-    """The hosts that are still expected."""
+    """Returns the hosts that have recently asked for a replica and are still expected to connect, each with its deadline in
+    milliseconds. Expired entries are removed first.
+    """
     seekers = client.clients.replica_seekers
     while seekers and seekers[oldest := next(iter(seekers))] <= client.now.now_ms:
         del seekers[oldest]
@@ -105,7 +113,9 @@ def _host_of(client: Client) -> str:
 
 
 def _may_be_ruby(client: Client) -> bool:
-    """Unlike most libraries, redis-rb and redis-client need not tell their names."""
+    """Returns whether a client could be redis-rb or redis-client. Unlike most libraries, these need not tell their names, so
+    a client without a library name counts too.
+    """
     return not client.profile.library_name or client.profile.library_name.startswith(("redis-rb", "redis-client"))
 
 

@@ -44,7 +44,9 @@ from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 @planned
 def save(call: Call) -> Value:
-    """Answers when the engines of this node have all writes so far."""
+    """Flushes all writes so far to this node's storage engines, and answers with OK when they are stored. Raises Failure if
+    the flush fails.
+    """
     if (error := wait(call.client.clients.save)) is not None:
         raise Failure(f"this node cannot flush: {' '.join(str(error).split())}")
     return DONE
@@ -55,13 +57,17 @@ def command_count(call: Call) -> None:
 
 
 def _named(call: Call) -> list[Command | None]:
-    """The commands that a call names, or all."""
+    """Returns the commands that the arguments of COMMAND INFO or COMMAND DOCS name, with None for an unknown name. Without
+    names, it returns all commands.
+    """
     names = call.arguments[2:]
     return [call.table.find(name) for name in names] if names else list(call.table.commands.values())
 
 
 def command_info(call: Call) -> None:
-    """COMMAND INFO [name …], and COMMAND without a subcommand."""
+    """Answers COMMAND INFO [name …], and COMMAND without a subcommand, with the arity, flags and key positions of each
+    command.
+    """
     call.answer([None if each is None else _info(each) for each in _named(call)])
 
 
@@ -75,7 +81,7 @@ class _ListOptions(Options):
 
 @planned
 def command_list(call: Call, _name: bytes, options: _ListOptions) -> Value:
-    """COMMAND LIST [FILTERBY MODULE | ACLCAT | PATTERN …]"""
+    """Answers COMMAND LIST [FILTERBY MODULE | ACLCAT | PATTERN …] with the names of the matching commands."""
     commands = call.table.commands
     pattern = options.filterby[1].decode("utf-8", "replace")
     match options.filterby[0]:
@@ -186,7 +192,7 @@ ENCODING_SETTINGS = {
 
 
 def config_get(call: Call) -> None:
-    """The settings that clients and tools read."""
+    """Answers CONFIG GET with the settings whose names match one of the glob patterns."""
     patterns = [pattern.decode("utf-8", "replace").lower() for pattern in call.arguments[2:]]
     settings = _settings(call)
     call.answer({name: value for name, value in settings.items() if any(fnmatchcase(name, each) for each in patterns)})
@@ -194,7 +200,9 @@ def config_get(call: Call) -> None:
 
 @planned
 def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
-    """All of the settings or none. Most are fixed when the node starts; they may be set to the value that they have."""
+    """Runs CONFIG SET. All values are checked first, so either all settings change or none. Most settings are fixed when the
+    node starts, and may only be set to the value that they already have.
+    """
     if len(pairs) % 2:
         raise CommandError(wrong_arity("config|set"))
     settings = _settings(call)
@@ -264,7 +272,7 @@ def config_rewrite(_call: Call) -> None:
 
 
 def lolwut(call: Call) -> None:
-    """The ring, with as many places as there are members up to twelve."""
+    """Answers LOLWUT with the version and a drawing of the ring, which has a circle for each member, up to twelve."""
     if len(call.arguments) > 1 and call.arguments[1].upper() == b"VERSION" and len(call.arguments) > 2:
         integer_of(call.arguments[2])
     count = len(call.node.topology.members)
@@ -281,7 +289,9 @@ SLEEP_S_MAX = 60.0  # longer than any test waits
 
 
 def debug_sleep(call: Call) -> None:
-    """Answers later. Only this connection waits."""
+    """Runs DEBUG SLEEP, which answers with OK after the given number of seconds. Only this connection waits. Raises
+    CommandError unless the node was started with --debug-commands.
+    """
     if not call.client.clients.debug:
         raise CommandError("ERR DEBUG is served only by nodes that were started with --debug-commands")
     try:
@@ -330,11 +340,15 @@ def _settings(call: Call) -> dict[str, str]:
     }
 
 
-KEYSPACE_MS = 100.0  # that INFO waits for an estimate of keys
+KEYSPACE_MS = 100.0  # how long INFO waits for a new estimate of the keys
 
 
 def info(call: Call) -> None:
-    """Sections as in Redis, with the fields that apply here and those that clients rely on."""
+    """Answers INFO with the requested sections, which have the fields of Redis that apply here or that clients rely on.
+
+    The keyspace section waits up to KEYSPACE_MS for a new count of keys. A bare INFO with which a program greets each new
+    connection may get a cached reply (monitoring/info_cache.py).
+    """
     is_greeting = call.client.profile.note_info() and len(call.arguments) == 1
     if is_greeting and (text := call.client.clients.info_cache.get(_variant(call), call.node.now.now_ms)):
         call.answer(Verbatim(text))
@@ -358,6 +372,9 @@ def info(call: Call) -> None:
 
 
 def _variant(call: Call) -> Hashable:
+    """Returns the key under which a reply to INFO is cached. It holds everything that makes the reply differ between clients,
+    and the epoch.
+    """
     client = call.client
     buckets = None if client.login.rights.buckets is None else tuple(client.login.rights.buckets)
     return (
@@ -370,6 +387,9 @@ def _variant(call: Call) -> Hashable:
 
 
 def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
+    """Answers INFO with the sections in `names`. The reply is also cached if it `is_greeting`: a bare INFO, and the first of
+    its connection.
+    """
     sections = _sections(call)
     if names & {"all", "everything"}:
         names = set(sections)
@@ -387,7 +407,7 @@ def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
 
 
 def _bytes(name: str, size: int) -> dict[str, object]:
-    """A number of bytes, also in a form for people, as in Redis."""
+    """Returns two fields of INFO for a size: `name` with the bytes, and `name_human` with a text such as "1.50M", as in Redis."""
     human = float(size)
     unit = "B"
     for larger in "KMGTP":
@@ -399,7 +419,10 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 
 
 def _keyspace(call: Call) -> dict[str, object]:
-    """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
+    """Returns the keyspace section of INFO, with a field for each numbered bucket that has keys and that the user may see.
+    The counts are those of the whole cluster. On the cluster port they are this node's share, because cluster clients add up
+    the replies of all nodes.
+    """
     document = call.node.topology.document
     buckets = call.node.key_counts.buckets
     members = call.node.topology.members
@@ -452,7 +475,9 @@ def _hot_keys(call: Call) -> dict[str, object]:
 
 
 def _blocking_keys(call: Call) -> dict[str, int]:
-    """The keys that clients of this node wait for, and those of them whose deletion would end a wait."""
+    """Returns two fields of INFO: how many keys the blocked clients of this node wait for, and how many of these keys would
+    end a wait if they were deleted.
+    """
     awaited = {
         (each.node.bucket.number, key, is_for_group(role))
         for each in call.client.clients.sessions.values()
@@ -466,7 +491,10 @@ def _blocking_keys(call: Call) -> dict[str, int]:
 
 
 def _offers_cluster_mode(call: Call) -> bool:
-    """A tool that detects cluster mode connects anew without its SELECT, and would then show the keys of another bucket."""
+    """Returns whether INFO reports cluster_enabled to this client. It always does on the cluster port. Elsewhere the client
+    must see the cluster, and must still be in its first bucket: a tool that detects cluster mode connects anew without its
+    SELECT, and would then show the keys of another bucket.
+    """
     client = call.client
     return client.profile.on_cluster_port or (
         client.sees_cluster and call.node.bucket.label == client.login.rights.first_bucket
@@ -474,7 +502,8 @@ def _offers_cluster_mode(call: Call) -> bool:
 
 
 def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
-    """Returns a function for each section, so that a client pays only for those that it names.
+    """Returns, for each section of INFO, a function that computes its fields. So a client pays only for the sections that it
+    names.
 
     A field keeps its type, because InfluxDB drops a whole point otherwise. So a number that is not known is left out.
     """

@@ -23,19 +23,23 @@ from ringwise.server.execute.long_replies import PIECE_ELEMENTS, REPLY_BYTES_MAX
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value, bulk
 
-MEMBER_BYTES = 36  # of a record for each member, beside its name, at least
+MEMBER_BYTES = 36  # the least that a record needs for each member, beside the member's name
 KEPT_BYTES_MAX = 2 * 1024 * 1024  # of a reply that is computed only once
 
-Result: TypeAlias = Callable[[], Combination]  # each call begins anew
+Result: TypeAlias = Callable[[], Combination]  # computes the combination; each call starts again at its first member
 
 
 def count(result: Combination, limit: int) -> int:
-    """Up to a limit, unless that is 0. It may pause."""
+    """Returns the number of members in the result of a set operation. It stops counting at `limit`, unless that is 0. It may
+    pause for other clients.
+    """
     return sum(islice((1 for _, score in paced(result.candidates) if score is not None), limit or None))
 
 
 def as_set(view: View, result: Result) -> Value:
-    """A long reply is counted first, and computed again while it is sent. It may pause."""
+    """Returns the members of a set operation's result as a set reply. A long result is not kept in memory: it is counted
+    first, and computed again while it is sent. It may pause for other clients.
+    """
     found = (name for name, score in paced(result().candidates) if score is not None)
     first = []
     first_bytes = 0
@@ -52,13 +56,17 @@ def as_set(view: View, result: Result) -> Value:
 
 
 def by_score(result: Result) -> list[ScoredMember]:
-    """For a reply. It is sorted in memory. It may pause, and raises OverLimit."""
+    """Returns the members of a set operation's result with their scores, sorted by score in memory. It may pause for other
+    clients. Raises OverLimit if the result is too large for a reply.
+    """
     text = f"the result has more than {REPLY_BYTES_MAX} bytes; store it under a key, and read that"
     return list(paced(sorted_in_runs(_members(result(), REPLY_BYTES_MAX, lambda: OverLimit(text)))))
 
 
 def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result: Result) -> int:
-    """Replaces what is under the key by a collection with this content type, and returns the number of its members."""
+    """Replaces the value of `target` by the result of a set operation on the keys `sources`, and returns the number of its
+    members. `role` is the content type of the new members, which decides between a set and a sorted set.
+    """
     whole = view.at_length(result)
     size = place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
     if size is not None:
@@ -82,7 +90,7 @@ def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result
 
 
 def _bytes_max(view: View) -> int:
-    """Of the arguments of a step."""
+    """Returns how many bytes a result may have to be stored through the arguments of one step."""
     return max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
 
 

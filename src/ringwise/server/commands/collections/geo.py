@@ -40,7 +40,9 @@ class _AddOptions(Options):
 
 
 def _placed(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int, int, list[bytes]]:
-    """`rest`: longitudes, latitudes and members."""
+    """Parses the arguments of GEOADD, where `rest` has a longitude, a latitude and a member for each place. Returns the key,
+    the size limit of the sorted set, the conditions, and a flat list of members and their encoded scores.
+    """
     if not rest or len(rest) % 3 or (options.conditions & NX and options.conditions & XX):
         raise CommandError(SYNTAX)
     flat: list[bytes] = []
@@ -135,7 +137,7 @@ class _Search(NamedTuple):
     target: bytes | None = None
 
 
-_Parsed: TypeAlias = tuple[bytes, _Search]  # behind its key
+_Parsed: TypeAlias = tuple[bytes, _Search]  # the key to search, and the search
 
 
 def _around_place(view: View, key: Key, longitude: bytes, latitude: bytes, *words: bytes) -> _Parsed:
@@ -174,7 +176,7 @@ def _with_target(view: View, target: Key, key: Key, options: _SearchStoreOptions
 
 
 def _circle(view: View, radius: bytes, unit: bytes) -> tuple[Area, float]:
-    """This and the next also return the metres in the unit."""
+    """Parses a radius and its unit. Returns the circular area, and the number of metres in that unit."""
     if (reach := score_in(radius, "ERR need numeric radius")) < 0:
         raise CommandError("ERR radius cannot be negative")
     unit_m = _metres_in(view, unit)
@@ -182,6 +184,7 @@ def _circle(view: View, radius: bytes, unit: bytes) -> tuple[Area, float]:
 
 
 def _box(view: View, width: bytes, height: bytes, unit: bytes) -> tuple[Area, float]:
+    """Parses a width, a height and their unit. Returns the rectangular area, and the number of metres in that unit."""
     east = score_in(width, "ERR need numeric width") / 2
     north = score_in(height, "ERR need numeric height") / 2
     if min(east, north) < 0:
@@ -207,13 +210,14 @@ def _checked(view: View, search: _Search, store_name: str = "GEOSEARCHSTORE") ->
 
 
 class _Match(NamedTuple):
-    order: float  # equal ones follow their scores
+    order: float  # the sort key: the distance, negated for DESC, or 0; ties go by score
     score: float
     member: bytes
     distance: float  # in the unit of the search
 
 
 def _matches(view: View, key: bytes, search: _Search) -> list[_Match]:
+    """Returns the members that a geo search finds, in the order of the reply, and at most as many as COUNT says."""
     options = search.options
     scores = view.scores(key)
     if not scores:
@@ -223,6 +227,9 @@ def _matches(view: View, key: bytes, search: _Search) -> list[_Match]:
 
 
 def _within(scores: Scores, search: _Search) -> Iterator[_Match]:
+    """Yields the members in the area of a geo search, unsorted. Raises CommandError if the centre is a member that does not
+    exist.
+    """
     centre = search.centre
     area = search.area
     options = search.options

@@ -24,7 +24,9 @@ class Place(NamedTuple):
 
     @staticmethod
     def of(score: float) -> Place:
-        """The middle of its cell. ZADD may have written any score, and each one is some place."""
+        """Returns the place that a score encodes, which is the middle of its grid cell. Every float gives some place, because
+        ZADD may have written any score.
+        """
         bits = f"{int(score) % 2**64 if isfinite(score) else 0:064b}"
         return Place(_middle(int(bits[::2], 2), LONGITUDE_MAX), _middle(int(bits[1::2], 2), LATITUDE_MAX))
 
@@ -32,12 +34,12 @@ class Place(NamedTuple):
         return _interleaved(_cell(self.longitude, LONGITUDE_MAX), _cell(self.latitude, LATITUDE_MAX))
 
     def standard_hash(self) -> bytes:
-        """Ten letters of the usual geohash, and a zero."""
+        """Returns the place as GEOHASH shows it: ten characters of the standard geohash, followed by "0"."""
         bits = _interleaved(_cell(self.longitude, LONGITUDE_MAX), _cell(self.latitude, 90.0))
         return bytes(_BASE_32[bits >> shift & 31] for shift in range(47, 0, -5)) + b"0"
 
     def distance_m(self, other: Place) -> float:
-        """By the haversine formula."""
+        """Returns the distance to another place in metres, by the haversine formula."""
         own = radians(self.latitude)
         theirs = radians(other.latitude)
         north = sin((theirs - own) / 2)
@@ -57,14 +59,16 @@ class Place(NamedTuple):
 
 
 class Area(NamedTuple):
-    """A circle or a box, by how far it reaches from its centre."""
+    """The shape of a search: a circle or a box, given by how many metres it reaches east and north of its centre."""
 
     east_m: float
     north_m: float
     is_box: bool
 
     def distance_within(self, centre: Place, place: Place) -> float | None:
-        """None if the place is outside."""
+        """Returns the distance in metres from the centre to a place, or None if the place is outside the area around that
+        centre.
+        """
         if not self.is_box:
             return distance_m if (distance_m := centre.distance_m(place)) <= self.east_m else None
         corner = Place(centre.longitude, place.latitude)
@@ -72,7 +76,7 @@ class Area(NamedTuple):
         return centre.distance_m(place) if is_inside else None
 
     def score_ranges(self, centre: Place) -> list[range]:
-        """They cover the area, ascend, and do not overlap."""
+        """Returns ranges of scores that cover the area around a centre, and perhaps more. They ascend, and do not overlap."""
         reach = degrees(self.north_m / EARTH_RADIUS_M)
         south = max(centre.latitude - reach, -LATITUDE_MAX)
         north = min(centre.latitude + reach, LATITUDE_MAX)
@@ -88,7 +92,9 @@ class Area(NamedTuple):
         return [range(square * 4**shift, (square + 1) * 4**shift) for square in sorted(squares)]
 
     def _columns(self, longitude: float, farthest_latitude: float) -> list[range]:
-        """Two ranges if the area crosses the date line. It spans most degrees where it is farthest from the equator."""
+        """Returns the grid columns that the area covers around a longitude: one range, or two if it crosses the date line.
+        The width is taken at `farthest_latitude`, because the area spans most degrees where it is farthest from the equator.
+        """
         half_chord = sin(min(self.east_m / EARTH_RADIUS_M, pi) / 2) / cos(radians(farthest_latitude))
         reach = degrees(2 * asin(min(half_chord, 1.0)))
         spans = (_cells(longitude + turn - reach, longitude + turn + reach, LONGITUDE_MAX) for turn in (-360, 0, 360))
@@ -96,12 +102,14 @@ class Area(NamedTuple):
 
 
 def _cell(angle: float, limit: float) -> int:
-    """The limit itself is in one more cell behind the grid."""
+    """Returns the index of the grid column or row that holds an angle between -`limit` and `limit`. The limit itself falls
+    into one extra cell behind the grid.
+    """
     return int((angle + limit) / (2 * limit) * _CELLS)
 
 
 def _cells(low: float, high: float, limit: float) -> range:
-    """With one to spare on each side, against rounding."""
+    """Returns the range of grid columns or rows between two angles, with one more on each side to allow for rounding."""
     return range(max(_cell(low, limit) - 1, 0), min(_cell(high, limit) + 1, _CELLS) + 1)
 
 
@@ -112,5 +120,7 @@ def _middle(cell: int, limit: float) -> float:
 
 
 def _interleaved(column: int, row: int) -> int:
-    """Binary digits that are read in base 4 get a zero bit before each."""
+    """Returns the score of a grid cell, which interleaves the bits of its column and its row. Reading binary digits in base 4
+    puts a zero bit before each.
+    """
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)

@@ -75,7 +75,9 @@ def hmget(view: View, key: Key, *names: Member) -> Value:
 
 @read
 def hgetall(view: View, key: Key) -> Value:
-    """This and the next two have the order of the names, or that of HSCAN if the hash is too large to sort."""
+    """Returns all fields of a hash with their values. They are sorted by name, or in the order of HSCAN if the hash is too
+    large to sort. HKEYS and HVALS use that order, too.
+    """
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return dict[bytes | str, Value](sorted(fields.items()))
     header = b"%%%d\r\n" % len(fields) if view.protocol == 3 else b"*%d\r\n" % (2 * len(fields))
@@ -99,7 +101,7 @@ def hvals(view: View, key: Key) -> Value:
 
 
 def _living_share(fields: LazyMapping[bytes], size: int) -> int:
-    """About how many of the stored bytes belong to fields that exist."""
+    """Estimates how many of a hash's `size` stored bytes belong to fields that still exist."""
     return size * len(fields) // max(1, len(fields.fields.by_name))
 
 

@@ -138,7 +138,10 @@ def linsert(
 def _remove(
     view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
 ) -> int:
-    """Returns how many there were, with the `total` so far."""
+    """Removes elements from a stretch of a list, in steps of at most CHANGED_AT_ONCE, until the stretch ends or `most` are
+    removed in all. It works from the head if `left` is set, and removes only elements like `equal`, if that is given. Returns
+    the number removed, including the `total` that the caller had removed before.
+    """
     while stretch is not None and total < most:
         at_once = min(CHANGED_AT_ONCE, most - total)
         with after_writes(total, "elements were removed"):

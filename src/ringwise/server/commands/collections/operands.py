@@ -32,7 +32,12 @@ _SCORES = msgpack.Decoder(dict[bytes, float])
 
 
 def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> list[Operand]:
-    """After `fetch_outlines`. Raises WrongType."""
+    """Returns the sets or sorted sets under these keys, as operands of the operation `how`. The caller must have called
+    `view.fetch_outlines` for the keys.
+
+    A large operand that this node lacks is fetched. If the operation only looks up the members of a far smaller operand in
+    it, only those are fetched. Raises WrongType if a key has another type.
+    """
     outlines = {key: view.read(key) for key in keys}
     if not any(map(is_outline, outlines.values())):
         return view.at_length(view.each, decoder, keys)
@@ -58,7 +63,9 @@ def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Seque
 
 
 def _scores_at_leaseholder(view: AcrossView, key: bytes, names: list[bytes]) -> dict[bytes, float]:
-    """As `scores_of`, within a step across groups (R17)."""
+    """Returns the scores of those named members that a set or sorted set has. It asks the key's leaseholder, within a step
+    across groups (R17). A member of a plain set has the score 1.
+    """
     if not names or (shown := view.visible(key)) is None:
         return {}
     is_set = shown.content_type == MEMBER
@@ -71,7 +78,9 @@ def _scores_at_leaseholder(view: AcrossView, key: bytes, names: list[bytes]) -> 
 
 @query
 def scores_of(view: View, key: bytes, is_set: bytes, names: bytes) -> Encoded:
-    """Of those members that one state of the key has, in msgpack. Raises WrongType."""
+    """Looks up members in a set or sorted set, at an owner of the key, and returns the scores of those that exist. `names`
+    and the result are in MessagePack. Raises WrongType if the key has another type.
+    """
     operand = view.decode(set_in if int(is_set) else any_set_in, view.read(key))
     found = ((name, operand.score(name)) for name in paced(_NAMES.decode(names)))
     return Encoded(msgpack.encode({name: score for name, score in found if score is not None}))

@@ -11,13 +11,15 @@ _WITH_ANY_WORD = (b"BY", b"GET", b"STORE", b"STOREDIST")  # other options take o
 
 
 def source_and_target(line: Request) -> list[bytes]:
-    """Of several STOREs, the last one counts."""
+    """Returns the keys of a SORT or GEORADIUS line: the source key, and the target of the last STORE or STOREDIST if there is
+    one.
+    """
     targets = [word for option, word in _options(line) if option.startswith(b"STORE")]
     return line[1:2] + targets[-1:]
 
 
 def patterns_in(line: Request) -> list[bytes]:
-    """Those of SORT that stand for further keys."""
+    """Returns the BY and GET patterns of a SORT line that contain "*", and so stand for further keys."""
     return [word for option, word in _options(line) if option in (b"BY", b"GET") and b"*" in word]
 
 

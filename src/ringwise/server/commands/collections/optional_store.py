@@ -14,12 +14,14 @@ from ringwise.server.execute.shapes import PlanFunction
 
 
 class LastOf(OneOf):
-    """For words that do not exclude each other: the last one counts."""
+    """A group of option words of which several may be given. The last one counts."""
 
 
 @dataclass(eq=False, kw_only=True)
 class OptionalStore(PlanFunction):
-    """Without STORE, it runs as a read, so a large collection stays at its owners (V4)."""
+    """The handler of a command that may have a STORE option. Without STORE it runs as a read, so a large collection stays at
+    its owners (V4).
+    """
 
     as_read: Function
 
@@ -38,7 +40,7 @@ class Room:
         self._advice = advice
 
     def take(self, value: bytes | None) -> None:
-        """Raises OverLimit."""
+        """Counts one more value towards the command's memory. Raises OverLimit if the values exceed REPLY_BYTES_MAX together."""
         self._left_bytes -= len(value or b"") + MEMBER_BYTES
         if self._left_bytes < 0:
             raise OverLimit(f"the command would keep more than {REPLY_BYTES_MAX} bytes in memory; {self._advice}")

@@ -32,8 +32,8 @@ PAUSED_FROM = 2_000  # members of a page (B6)
 PAGE_SHARE = 32  # if a collection does not fit into one reply, a page has at most this part of that limit
 ABSENT_MAX = 200  # names that a page passes over; then it ends, even if it is empty
 CURSORS = 2**53
-_CURSOR_MAX = 2**64 - 1  # that a command may have, as in Redis
-_CUT_BITS = 64 - 53  # of a hash, that are not in a cursor
+_CURSOR_MAX = 2**64 - 1  # the largest cursor that a command may have, as in Redis
+_CUT_BITS = 64 - 53  # the low bits of a name's hash, which a cursor leaves out
 
 
 def cursor_of(text: bytes) -> int:
@@ -49,7 +49,9 @@ def checked_pattern(pattern: bytes) -> bytes:
 
 
 def matcher_of(pattern: bytes) -> Matches | None:
-    """None if every name matches."""
+    """Returns a function that tests names against a glob pattern, or None if the pattern matches every name. Raises OverLimit
+    if the pattern is too long.
+    """
     return None if pattern == EVERY_KEY else matcher(checked_pattern(pattern))
 
 
@@ -86,8 +88,11 @@ def page_reply(
     parts: Callable[[bytes], Sequence[Value]],
     if_compact: Callable[[], list[bytes] | None],
 ) -> Value:
-    """Returns the next cursor, and the parts of each name in the page.
-    `if_compact` returns all names in order, if they are few."""
+    """Returns the reply to SSCAN, HSCAN or ZSCAN: the next cursor, and the elements of the page.
+
+    `parts` returns the elements for one name, such as a field and its value. `if_compact` returns all names in order if they
+    are few enough for a single page, and otherwise None.
+    """
     if not names:
         return [b"0", []]
     count = options.get().count
@@ -101,7 +106,9 @@ def page_reply(
 
 
 def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:
-    """The next cursor, and the names of the page."""
+    """Takes about `count` names from a cursor on, in the order of their hashes. Returns the next cursor (b"0" at the end),
+    and those of the names that `matches` accepts.
+    """
     page: list[bytes] = []
     last = following = absent = 0
     may_be_absent = has_absent_names(names)

@@ -34,10 +34,12 @@ _CountedKeys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT)]
 
 
 class Pop(NamedTuple):
+    """The parsed arguments of a pop from the first non-empty one of several lists or sorted sets."""
+
     keys: Sequence[bytes]
     kind: Kind
     first: bool  # the left end, or the lowest scores
-    most: int | None  # None: one, in a flat reply
+    most: int | None  # how many elements to pop; None pops one, and makes the reply flat
     timeout_ms: float = 0
 
 
@@ -58,11 +60,14 @@ def _of_many(view: View, keys: _CountedKeys, end: bytes, options: Late[_PopOptio
 def _of_many_until(
     view: View, timeout: bytes, keys: _CountedKeys, end: bytes, options: Late[_PopOptions], *, kind: Kind
 ) -> tuple[Pop]:
-    """Redis checks the timeout last."""
+    """Parses the arguments of BLMPOP or BZMPOP into a Pop. As in Redis, the timeout is checked last."""
     return (_of_many(view, keys, end, options, kind=kind)[0]._replace(timeout_ms=timeout_in(timeout)),)
 
 
 def _pop(view: View, pop: Pop) -> Value:
+    """Pops from the first of the keys that has elements, and returns a reply with that key and the elements. The reply is
+    null if all are empty.
+    """
     keys = distinct(pop.keys)
     nothing = NULL_ARRAY[view.protocol]
     if len(keys) > 1:
@@ -79,6 +84,7 @@ def _pop(view: View, pop: Pop) -> Value:
 
 
 def _put_back(pop: Pop, reply: bytes) -> Request:
+    """Returns the command line that puts the elements in a pop's encoded reply back where they came from."""
     reader = hiredis.Reader()
     reader.feed(reply)
     key, *taken = reader.gets()
@@ -103,8 +109,13 @@ blocking_mpop, blocking_pop = (
 def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
 ) -> Value:
-    """Outside a step these are a read and two steps, and the moves from one source exclude each other. If another command
-    takes the element meanwhile, the move takes its copy back and begins again. It also takes it back if it is refused."""
+    """Runs LMOVE: moves one element from an end of the source list to an end of the target, and returns it, or None if the
+    source is empty.
+
+    Within a step, this is atomic. Otherwise it holds the source's mutex, reads the element, pushes a copy to the target, and
+    then removes the element from the source. If that removal is refused, it takes the copy back and fails. If another command
+    has taken the element meanwhile, it takes the copy back and begins again.
+    """
     if view.is_atomic:
         return _move_at_once(view, source, target, from_left, to_left)
     view.exclude(source)
@@ -131,7 +142,9 @@ def _move(
 
 
 def _drop(view: View, key: bytes, position: bytes, element: bytes) -> bool | Failure:
-    """Whether the element was still there, or the refusal of that step."""
+    """Removes the element at a position of a list, and returns whether it was still there. If the step is refused, and so has
+    changed nothing, the Failure is returned rather than raised.
+    """
     try:
         return view.ask(key, lists.list_drop, position, element)
     except Failure as failure:

@@ -25,7 +25,10 @@ C = TypeVar("C", bound=Collection[bytes])
 def by_chance(
     view: View, decoder: Decoder[C], key: bytes, count: int | None, value_of: Callable[[C, bytes], Value] | None = None
 ) -> Value:
-    """Without a count, one member and no list. A negative count may return a member several times."""
+    """Returns the reply to SRANDMEMBER, HRANDFIELD or ZRANDMEMBER: `count` random members of a collection, each with its
+    value if `value_of` is given. Without a count, the reply is a single member rather than a list. A negative count allows
+    repeats. Raises OverLimit if the reply would be too large.
+    """
     if count is not None and count < -RANDOM_MAX:
         raise OverLimit(f"value is out of range: at most {RANDOM_MAX} at once")
     members = view.decode(decoder, view.read(key))
@@ -52,5 +55,5 @@ def by_chance(
 
 
 def pairs(view: View, of: Sequence[tuple[bytes, Value]]) -> Value:
-    """A list of pairs in RESP3; in RESP2 a flat list."""
+    """Returns pairs as a reply: a list of two-element lists in RESP3, and one flat list in RESP2."""
     return [list[Value](pair) for pair in of] if view.protocol == 3 else [part for pair in of for part in pair]

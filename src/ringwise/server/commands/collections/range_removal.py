@@ -43,7 +43,9 @@ class RangeRemoval(StepFunction):
 
 
 def _may_be_large(call: Call) -> bool:
-    """Later commands on the key wait for a plan, so there is none if this node's copy shows that it is needless."""
+    """Returns whether the sorted set of a call may be too large to remove a range from it in one step. It may be if this node
+    has no copy at hand, or a large one. Only then does the command run as a plan, which makes later commands on the key wait.
+    """
     node = call.node
     key = call.arguments[1]
     if not can_be(call, key):

@@ -119,7 +119,9 @@ def has_member(view: View, key: bytes, member: bytes) -> Encoded:
 
 @plan(reads=True, moves=True)
 def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
-    """Removed from one set, then added to the other. Outside a step, it is in neither in between."""
+    """Moves a member from one set to another, and returns 1, or 0 if the source lacks it. Outside a step, the removal and the
+    addition are separate, so the member is in neither set in between.
+    """
     view.fetch_outlines((source, target))
     if view.members(source):
         view.members(target)  # raises WrongType

@@ -39,7 +39,7 @@ Values: TypeAlias = Sequence[bytes | None]
 
 
 class _Pattern(NamedTuple):
-    """`prefix*suffix`, or `prefix*suffix->field`. Without a star, it names no key."""
+    """A BY or GET pattern of SORT: `prefix*suffix`, or `prefix*suffix->field`. A pattern without a star names no key."""
 
     prefix: bytes
     star: bytes
@@ -50,7 +50,9 @@ class _Pattern(NamedTuple):
         return self.prefix + element + self.suffix
 
     def value_of(self, view: View, element: bytes) -> bytes | None:
-        """A key of another type counts as absent."""
+        """Returns the string or hash field that the pattern names for an element, or the element itself for the pattern `#`.
+        Returns None if the key is absent or has another type. The key must have been fetched.
+        """
         if not self.star:
             return element if self.prefix == b"#" else None
         record = view.read(self.key_of(element))
@@ -80,7 +82,9 @@ class _SortOptions(Options):
         return not all(pattern.star for pattern in self.by)
 
     def positions(self, size: int) -> range:
-        """Those of the result, among elements in ascending order."""
+        """Returns the indexes of the elements that LIMIT selects, in the order of the result (ASC or DESC). They refer to
+        `size` elements in ascending order.
+        """
         offset, count = self.limit
         rest = range(size)[:: -1 if self.descends else 1][max(offset, 0) :]
         return rest if count < 0 else rest[:count]
@@ -93,7 +97,9 @@ def _parsed(view: View, key: Key, options: _SortOptions) -> tuple[bytes, _SortOp
 
 
 def _elements(view: View, key: bytes, options: _SortOptions) -> list[bytes]:
-    """All of them. If they keep their order, only those of the result. That order is by bytes in a set."""
+    """Returns the elements of the list, set or sorted set that SORT works on, all of them if they have yet to be sorted. If
+    BY turns sorting off, it returns only those that LIMIT selects, in their final order. A set is then ordered by bytes.
+    """
     shown = view.visible(key)
     room = Room(ADVICE)
     elements = []
@@ -107,7 +113,9 @@ def _elements(view: View, key: bytes, options: _SortOptions) -> list[bytes]:
 
 
 def _in_order(view: View, key: bytes, role: str, options: _SortOptions) -> Iterable[bytes]:
-    """Of a list or a sorted set. Raises WrongType."""
+    """Returns the elements of a list or a sorted set in their stored order. If BY turns sorting off, it returns only those
+    that LIMIT selects. Raises WrongType for a key of another type.
+    """
     if role == SORTED.entry:
         members = ranked(view.scores(key))
         first, end = _span(len(members), options)
@@ -123,14 +131,16 @@ def _span(size: int, options: _SortOptions) -> tuple[int, int]:
 
 
 def _sorted(elements: list[bytes], weights: Values, options: _SortOptions) -> list[bytes]:
-    """Those of the result. Elements with equal weights follow their bytes."""
+    """Sorts elements by their weights, and returns those that LIMIT selects, in the order of the result. Elements with equal
+    weights are ordered by their bytes.
+    """
     order = _by_bytes if options.alpha or options.keeps_order else _by_number
     pairs = list(paced(sorted_in_runs(zip(map(order, weights), paced(elements), strict=True))))
     return [pairs[at][1] for at in paced(options.positions(len(pairs)))]
 
 
 def _by_bytes(weight: bytes | None) -> bytes:
-    """An absent weight comes before the empty one."""
+    """Returns the sort key of a weight for ALPHA. An absent weight sorts before the empty string."""
     return b"" if weight is None else b"\0" + weight
 
 
@@ -139,7 +149,9 @@ def _by_number(weight: bytes | None) -> float:
 
 
 def _values(view: View, elements: list[bytes], patterns: Sequence[_Pattern]) -> Values:
-    """For each element, the value of each pattern."""
+    """Fetches the keys that the patterns name, and returns a flat list with the value of each pattern for each element.
+    Without patterns, it returns the elements themselves.
+    """
     if not patterns:
         return elements
     fetch = view.fetch if any(pattern.field for pattern in patterns) else view.fetch_outlines

@@ -58,7 +58,7 @@ def wait(call: Call) -> None:
     is_answered = False
 
     def answer(count: int) -> None:
-        """After the owners' answers or after the timeout, whichever comes first."""
+        """Answers WAIT with this count, unless it is answered already. Both the owners' answers and the timeout call this."""
         nonlocal is_answered
         if not is_answered:
             is_answered = True

@@ -69,7 +69,9 @@ def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
 
 @plan(reads=True, copies=True, moves=True)
 def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Value:
-    """Outside a step, both keys exist in between."""
+    """Runs RENAME, or RENAMENX if `replaces` is False. Raises CommandError if the source does not exist. Outside a step, the
+    target is written before the source is deleted, so both keys exist in between.
+    """
     view.exclude(source, lasts=True)
     view.fetch([source])
     is_moved = source != target and _move(view, source, target, None, replaces)
@@ -83,7 +85,9 @@ rename_new = replace(rename.variant(replaces=False), target_conditional_if=alway
 
 @plan(reads=True, apart_if=always)
 def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Value:
-    """In between, both buckets have the key."""
+    """Runs MOVE, which moves a key to another bucket. Returns 1, or 0 if the key is absent or the other bucket already has
+    it. The key is written there before it is deleted here, so both buckets have it in between.
+    """
     if not _is_elsewhere(view, bucket):
         raise CommandError(_SAME)
     view.exclude(key, lasts=True)
@@ -92,6 +96,9 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Valu
 
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
+    """Copies the fetched source to the target, and then removes the source. Returns False, and changes nothing, if the source
+    is absent, or if the target exists and `replaces` is False.
+    """
     record = view.read(source)
     to = bucket or view.node
     if (shown := view.visible(source)) is None:
@@ -121,7 +128,10 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
 def _place_large(
     view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool, *, moves: bool = False
 ) -> int | None:
-    """As `place_large`. Raises CopyTooLarge if the source can go in neither way."""
+    """Copies a large collection to the target in chunks, and returns the number of versions copied, or 0 if the target was
+    not written. Returns None if the source is absent, a string, or small enough for the caller to copy in one step. Raises
+    CopyTooLarge if neither way can copy it.
+    """
     if (shown := view.visible(source)) is None or versions.is_plain(shown):
         return None
     record = view.read(source)
@@ -147,7 +157,9 @@ def _place_large(
 def _place(
     view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool, keeps_positions: bool = False
 ) -> bool:
-    """Returns whether the target has got what the record shows."""
+    """Writes the value of a record to the target key in one step, and returns whether it was written. It is not written if
+    the record has no live value, or if the target exists and `replaces` is False.
+    """
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
     flags = version.flags

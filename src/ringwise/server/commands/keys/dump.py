@@ -44,20 +44,21 @@ Cursor: TypeAlias = Annotated[bytes | None, lambda _view, text: text]
 
 @read
 def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
-    """Replies with the context, the visible version if the key exists, and its older siblings.
+    """Answers RW.DUMP with the key's context, its visible version if the key exists, and its older siblings.
 
-    A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
-    of its scan command, of LRANGE or of RW.XDUMP.
+    A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list, as in the
+    reply of its scan command, of LRANGE or of RW.XDUMP.
 
-    With a cursor, which is empty at first, that is one page (dump_pages.py), and the version ends with the next cursor and the
-    expiries of these fields. Without one, as release 0.4.0 asks, it is null for an indexed collection.
+    With a cursor, which is empty at first, the value is one page (dump_pages.py), and the version ends with the next cursor
+    and the expiries of the page's fields. Without a cursor, as release 0.4.0 asks, the value of a large collection is null.
     """
     return dumped(key, view.read(key), view.bucket, view.wall_ms, cursor, 0)
 
 
 @planned
 def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
-    """As RW.DUMP, but takes a linearizable key as the owners that answer have it, without the agreement of a majority (V10).
+    """Answers RW.DUMPCOPY with a key's context and versions, in the format of RW.DUMP. Unlike RW.DUMP, it takes a
+    linearizable key as the answering owners have it, without the agreement of a majority (V10).
 
     Without a cursor, the reply has all members of a collection if they fit, because no other command could read them.
     """
@@ -97,7 +98,10 @@ def rw_xload(view: View, key: Key, *values: bytes) -> Value:
 def dumped(
     key: bytes, record: bytes, bucket: Bucket, wall_ms: int, cursor: bytes | None, whole_bytes_max: int
 ) -> list[Value]:
-    """The reply of RW.DUMP."""
+    """Returns the reply of RW.DUMP for a record: its context token, its visible version, and its other siblings. `cursor`
+    selects a page of a collection. Without a cursor, a large collection has its members only if its size is within
+    `whole_bytes_max`.
+    """
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:

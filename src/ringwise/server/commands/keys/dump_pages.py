@@ -22,17 +22,19 @@ from ringwise.wire.replies import Value
 
 FIRST = b">"  # each cursor begins with it
 MEMBERS_MAX = 500
-BYTES_MAX = 256 * 1024  # beside the last member
+BYTES_MAX = 256 * 1024  # of a page, not counting its last member
 
 
 class Page(NamedTuple):
     members: list[Value]
-    cursor: bytes  # of the next one; empty at the end
+    cursor: bytes  # of the next page; empty at the end
     expiries_ms: list[Value]  # of each field of a hash, if any of them has one
 
 
 def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: bool) -> Page:
-    """Of a record that shows this type. `whole`: all that is left."""
+    """Returns the page of a collection that begins at the cursor. `kind` is the type that the record shows, such as "hash".
+    With `whole`, the page has all remaining members. Raises CommandError if the cursor is invalid.
+    """
     if not cursor.startswith(FIRST):
         raise CommandError("ERR invalid cursor")
     members: list[bytes] = []
@@ -54,7 +56,9 @@ def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: boo
 
 
 def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterator[tuple[bytes, Sequence[bytes], int]]:
-    """Of each: its place, its words in a reply, and its expiry."""
+    """Yields the members of a collection, starting at `place`, which is the hash of a name or a position in a list or stream.
+    Each comes as its own place, its words in a reply, and its expiry in milliseconds (0 for none).
+    """
     start = int.from_bytes(place[:8])
     if kind == "set":
         for hashed, name in by_hash(versions.members(record, wall_ms) or (), start, MEMBERS_MAX):
@@ -75,7 +79,9 @@ def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterat
 
 
 def _with_groups(stream: Stream, values: list[bytes], *, is_last: bool) -> list[bytes]:
-    """Each page has the groups of its consumers and pending entries. Groups and head are as in RW.XDUMP."""
+    """Returns a page of a stream's rows, preceded by the consumer groups that its consumers and pending entries belong to.
+    The last page also ends with the stream's head. Groups and head have the form of RW.XDUMP.
+    """
     groups = map(stream.group_of, filter(None, map(stream.row, rows.groups_of(values))))
     return [
         *(copied_group(stream, each) for each in groups),

@@ -83,7 +83,9 @@ def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int
 
 
 def _in_order(siblings: list[Sibling]) -> list[Sibling]:
-    """The newest first; behind them the elements of a list or the rows of a stream, in their order."""
+    """Sorts the versions of a record for display: the newest first, and behind them the elements of a list or the rows of a
+    stream, in their own order.
+    """
     by_age = sorted(siblings, key=lambda each: (each.stamp, each.actor), reverse=True)
     return sorted(
         by_age, key=lambda each: position_of(each) if each.content_type in (LIST.entry, STREAM.entry) else b""
@@ -91,7 +93,9 @@ def _in_order(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _merged(copies: Sequence[bytes]) -> bytes:
-    """Of large collections, it has the summaries of those that no other copy covers."""
+    """Merges the owners' copies of a key into one record, for display. Copies of a large collection are only summaries, which
+    cannot be merged. The result then has the versions of those copies that no other copy covers.
+    """
     if Summary not in map(type, copies):
         return reduce(versions.merge, copies, b"")
     newest: list[bytes] = []
@@ -110,6 +114,7 @@ def _covers(record: bytes, other: bytes) -> bool:
 
 
 def _compared(record: bytes, others: list[bytes]) -> str:
+    """Returns how one copy of a key compares with the others: "current", "absent", "behind" or "conflicting"."""
     more = [other for other in others if not _covers(record, other)]
     if not more:
         return "current"
@@ -171,7 +176,9 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
 
 
 def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
-    """Local levels are those of a client of this node."""
+    """Returns, for each consistency level, the values that a GET of the explained key could return. If the cluster has
+    several data centres, the local levels are included, as a client of this node would get them.
+    """
     answered = {copy.owner: copy.record for copy in explanation.copies if copy.state == ANSWERED}
     reads: dict[bytes | str, Value] = {}
     number = topology.owner_set[explanation.slot]
@@ -190,14 +197,19 @@ def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) 
 
 
 def _of_fallbacks(explanation: Explanation, topology: Topology, datacenter: str | None) -> list[bytes]:
-    """What each fallback node in this data centre, or in any, adds to a read: its copy, or b"" (R2)."""
+    """Returns the record that each fallback node would contribute to a read, or b"" if it has no whole copy (R2). Only nodes
+    in `datacenter` count, unless that is None.
+    """
     copies = {copy.owner: b"" if versions.is_partial(copy.record) else copy.record for copy in explanation.fallbacks}
     copies |= dict.fromkeys(explanation.without_copy, b"")
     return [record for node, record in copies.items() if datacenter in (None, topology.datacenter_of.get(node))]
 
 
 def _reads(owned: list[bytes], fallbacks: list[bytes], need: int, wall_ms: int) -> Value:
-    """The possible answers to a plain GET, which depend on the owners that answer first; none if too few answer."""
+    """Returns the distinct values that a GET could return, depending on which `need` nodes answer first. `owned` has the
+    records of the owners, and `fallbacks` those of the fallback nodes, which only fill in for missing owners. The list is
+    empty if too few nodes answer.
+    """
     answers: dict[bytes | None, None] = {}
     counted = [] if any(map(is_linearizable, owned)) else [record for record in fallbacks if record or owned]
     for more in combinations(counted, max(0, need - len(owned))):

@@ -55,7 +55,9 @@ class _UsageOptions(Options):
 
 @read
 def memory_usage(view: View, _name: bytes, key: Key, options: _UsageOptions) -> Value:
-    """The size of the key's record in the memory of one owner."""
+    """Answers MEMORY USAGE with an estimate of the bytes that the key and its record take in the memory of one owner, or with
+    null if the key is absent.
+    """
     if options.samples < 0:
         raise CommandError(SYNTAX)
     record = view.read(key)

@@ -36,8 +36,8 @@ PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/keyspace/sc
 # After so long, or so many names, a SCAN answers with the keys that it has, so that no client waits too long for a page.
 SCAN_MS = 250.0
 SCAN_NAMES = 10_000
-READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
-READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
+READ_KEYS_MAX = 5_000  # DBSIZE reads a bucket with up to so many keys, which takes a fraction of a second
+READ_RECORDS_MAX = 20_000  # and with up to so many records, including those of deleted and expired keys
 COUNT_AT_PAGES = 1, 100, 1_000  # DBSIZE asks again, since the owners may only have waited for a long transaction.
 
 
@@ -86,8 +86,12 @@ def keys(call: Call, pattern: bytes) -> Value:
 
 
 def dbsize(call: Call) -> Value:
-    """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
-    count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
+    """Returns the number of keys in the selected bucket, in the whole cluster.
+
+    For a large bucket this is the owners' count, which includes keys that have just expired. A small bucket is scanned for an
+    exact number, and so is a bucket on whose count too few owners agree. The first page is always scanned: it may have all
+    keys, and it fails if the level cannot be reached.
+    """
     node = call.node
     walk = Walk(call)
     count = 0
@@ -104,13 +108,17 @@ def dbsize(call: Call) -> Value:
 
 @planned
 def randomkey(call: Call) -> Value:
-    """One of the first keys behind a random position; each position has about as many."""
+    """Answers RANDOMKEY with one of the first keys behind a random position of the key space, or with null if the bucket is
+    empty. Keys are spread about evenly over the positions.
+    """
     start = call.node.rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
     return any_key(call, start)
 
 
 def any_key(call: Call, start: int = 0) -> bytes | None:
-    """None if the bucket is empty."""
+    """Returns a random key from the first page that has keys, scanning from the cursor `start` and wrapping around. Returns
+    None if the bucket is empty.
+    """
     for walk in (Walk(call, start), Walk(call, end=start))[: 2 if start else 1]:
         while page := walk.page():
             if page.found:
@@ -120,7 +128,9 @@ def any_key(call: Call, start: int = 0) -> bytes | None:
 
 @planned
 def keys_in_slot(call: Call, *_words: bytes) -> Value:
-    """CLUSTER GETKEYSINSLOT: names of keys of a slot in the whole cluster, from any node."""
+    """Answers CLUSTER GETKEYSINSLOT with up to the requested number of keys of a slot. Any node can answer, because it asks
+    the whole cluster.
+    """
     if (most := integer_of(call.arguments[3])) < 0:
         raise CommandError("ERR Invalid number of keys")
     matching = list[Value]()
@@ -142,7 +152,9 @@ def count_keys_in_slot(call: Call, *_words: bytes) -> Value:
 
 
 def _slot(call: Call) -> tuple[int, Walk]:
-    """The slot that a command names, and the pages that have its keys."""
+    """Returns the slot that a CLUSTER subcommand names, and a walk over the pages that hold its keys. These pages may also
+    have keys of other slots. Raises CommandError if the slot is invalid.
+    """
     slot = integer_of(call.arguments[2])
     if not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid slot")

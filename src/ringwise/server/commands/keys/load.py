@@ -38,7 +38,12 @@ WORDS_MAX = 4_000  # of a value: a few milliseconds
 
 @plan(apart_if=always)
 def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Value:
-    """`head` is the expiry. For a string, whose siblings have their own, it is the context of its sessions."""
+    """Runs RW.LOAD, which replaces a key by the value in `words`, of type `kind`, in one step. Unless `context` is empty, the
+    key must not have changed since the read that gave this context.
+
+    `head` is the expiry of a collection. The siblings of a string have expiries of their own, so for a string `head` is the
+    context of its RW.INCR sessions.
+    """
     expected = _expected(view, key, context)
     if len(words) > WORDS_MAX:
         raise OverLimit(f"RW.LOAD takes a value of at most {WORDS_MAX} arguments")
@@ -53,9 +58,11 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
 
 @plan(reads=True, apart_if=always)
 def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Value:
-    """Unlike RENAME, it relies on nobody writing to the source.
+    """Runs RW.PLACE, which replaces a key by the collection under `source`, and then deletes the source. Unlike RENAME, it
+    relies on nobody writing to the source.
 
-    With STRING for the expiry, the source is a list with the arguments that follow this word in RW.LOAD.
+    If `expiry` is the word STRING, the key becomes a string, and the source is a list with the arguments that follow that
+    word in RW.LOAD.
     """
     assert isinstance(view, PlanView), "it is never part of a step"
     expected = _expected(view, key, context)
@@ -93,14 +100,16 @@ def _place_collection(
 
 
 def _values(view: View, record: bytes, shown: Sibling) -> list[bytes]:
-    """Raises CopyTooLarge unless they fit into one step."""
+    """Returns the contents of a collection as the arguments of a step. Raises CopyTooLarge if they do not fit into one step."""
     if size_of(record) > WHOLE_BYTES_MAX:
         raise CopyTooLarge(WHOLE_BYTES_MAX)
     return view.at_length(copied_values, record, shown, view.wall_ms)
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:
-    """Returns the first argument of the operations. Raises BadContext."""
+    """Checks that a context token belongs to the key, and returns it in the form that the load operations take. An empty
+    token stays empty. Raises BadContext if the token is invalid.
+    """
     return context and Context.parse(context, view.bucket.context_key(key)).token()
 
 
@@ -125,7 +134,9 @@ def _siblings(view: View, words: Sequence[bytes]) -> bytes:
 
 
 def _collection(kind: bytes, words: Sequence[bytes]) -> tuple[str, Sequence[bytes]]:
-    """Its content type, and its values for `load_collection`. The words are those of SADD, RPUSH, HSET, ZADD or RW.PFLOAD."""
+    """Converts the words of an RW.LOAD into the content type and the values that `load_collection` takes. The words are as
+    for SADD, RPUSH, HSET, ZADD or RW.PFLOAD. Raises CommandError if `kind` is unknown or the words do not fit it.
+    """
     match kind:
         case b"set":
             return MEMBER, words

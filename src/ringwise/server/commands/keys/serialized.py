@@ -50,7 +50,7 @@ _VERSIONS = {values.STREAMS[2]: primitives.REDIS_7_2, values.EXPIRING_HASH: prim
 
 
 class _Table:
-    """A `Table` in memory."""
+    """Keeps names and values in memory for the RDB codec, and lists them sorted by name."""
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
@@ -107,7 +107,9 @@ class _RestoreOptions(Options):
     freq: Annotated[int | None, integer()] = None
 
     def check(self) -> None:
-        """As Redis does, though a key here has neither an idle time nor a frequency."""
+        """Raises CommandError if IDLETIME or FREQ is out of range, or if both are given. These are the checks of Redis,
+        although Ringwise ignores both options.
+        """
         if self.idletime is not None and self.freq is not None:
             raise CommandError(SYNTAX)
         if (self.idletime or 0) < 0:
@@ -148,7 +150,10 @@ def _replace(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, role: st
 
 
 def decode_payload(view: View, payload: bytes) -> tuple[str, list[bytes]]:
-    """The content type and the values for `place`; no values if all fields have expired. Raises RdbError or a Failure."""
+    """Decodes and checks the payload of a RESTORE, and returns the content type and the values for the operation `place`.
+    There are no values if all fields of a hash have expired. Raises RdbError if the payload is malformed, and a Failure if it
+    is over a limit, or has a wrong checksum or an unsupported version or type.
+    """
 
     def between_parts() -> None:
         _check_size(0, reader.inflated_bytes)
@@ -181,7 +186,9 @@ def _version_of(payload: bytes, end: int) -> int:
 
 
 def _checked(view: View, reader: Reader, members: Iterable[Member]) -> Iterator[Member]:
-    """The members, as long as they are within the limits. They must be all that the payload has."""
+    """Yields the members of a payload, and raises a Failure as soon as they exceed a limit. At the end it raises RdbError if
+    there was no member, or if the payload has further data.
+    """
     count = total = 0
     for count, member in enumerate(members, 1):
         if reader.skipped_bytes:
@@ -204,6 +211,9 @@ def _check_size(count: int, size: int) -> None:
 
 
 def _words(kind: str, members: Iterable[Member], wall_ms: int) -> list[bytes]:
+    """Converts the members of a payload into the values for the operation `place`. Expired fields of a hash are left out, and
+    the expiries of the others come last. Raises RdbError if a name occurs twice.
+    """
     if kind in ("string", "list"):
         return [word for (word,), _ in members]
     words: list[bytes] = []

@@ -56,7 +56,9 @@ def rw_get(view: View, key: Key) -> Value:
 
 
 def _fallback(view: View) -> dict[bytes | str, Value]:
-    """R2: if a fallback node counted, a read at this level may miss a write."""
+    """Returns the reply field `stand_in` if a fallback node counted towards the level, and otherwise no field. It warns the
+    client that a read at this level may miss a write (R2).
+    """
     return {"stand_in": 1} if view.sloppy else {}
 
 
@@ -125,23 +127,27 @@ def _swapped(
 
 @step(prepare=_swapped, conditional_if=always)
 def rw_cas(view: View, key: bytes, version: bytes, value: bytes, ttl_ms: int) -> Value:
-    """Returns the new version, or nothing if the key had another one. An empty version is that of a key that does not exist."""
+    """Runs RW.CAS, which sets a key only if its current version is `version`. Returns the name of the new version, or None if
+    the key had another version. An empty `version` requires that the key does not exist.
+    """
     is_met, _ = view.apply(key, set_if, SAME_VERSION, version, value, ttl_ms and min(view.now_ms + ttl_ms, INTEGER_MAX))
     written = versions.newest(view.read(key)) if is_met else None
     return version_name(written) if written is not None else None
 
 
 def was_overtaken(context: Context | None, record: bytes) -> bool:
-    """Whether the put's coordinator had seen more than the context. (The record has one more write in any case: the put
-    itself.)"""
+    """Returns whether someone else wrote or deleted a key between a client's read and its put. `context` is that of the read,
+    and `record` is the result of the put. The put itself is always one write that the context has not seen.
+    """
     return context is not None and versions.unseen_dots(context, record) > 1
 
 
 def _outcome(view: View, key: Key, record: bytes, context: Context | None = None) -> Value:
-    """The state after a write.
+    """Returns the reply to RW.PUT or RW.DEL, given the record that the write left: its newest version, the number of
+    siblings, and a context.
 
-    It has a context only if there are no siblings. The context would cover siblings that the client has not seen, and its next
-    put would silently replace them.
+    The context is null if there are several siblings. It would cover siblings that the client has not seen, and the client's
+    next put would silently replace them.
     """
     count = len(outlined_versions(view.bucket, record, view.wall_ms))
     newest = versions.newest(record)
@@ -166,7 +172,9 @@ def _to_delete(view: View, key: Key, options: _DeleteOptions) -> tuple[bytes, Wr
 
 @plan(prepare=_to_delete, blind_if=always, decides_if=_is_if_current, apart_if=_makes_siblings)
 def rw_del(view: View, key: bytes, write: Write | None) -> Value:
-    """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
+    """Runs RW.DEL. With a context, it deletes only the versions that the context has seen. Without a context, it deletes as
+    DEL does, including the siblings that a plain GET hides.
+    """
     if write is None:
         return _outcome(view, key, view.send(key, delete)[1])
     return _outcome(view, key, view.write(key, write))

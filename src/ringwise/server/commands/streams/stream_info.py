@@ -40,7 +40,7 @@ Described = dict[bytes | str, Value]
 
 
 class _Wanted(NamedTuple):
-    """Of the pending entries."""
+    """The pending entries that the long form of XPENDING asks for."""
 
     idle_ms: int
     most: int
@@ -50,7 +50,9 @@ class _Wanted(NamedTuple):
 
 
 def _wanted(_view: View, words: list[bytes]) -> _Wanted | None:
-    """[[IDLE ms] start end count [consumer]]. Redis ignores up to two more words."""
+    """Parses the optional arguments of XPENDING: [IDLE ms] start end count [consumer]. Returns None if there are none. Like
+    Redis, it ignores up to two further words.
+    """
     if not words:
         return None
     if not 3 <= len(words) <= 6:
@@ -103,7 +105,9 @@ def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
 
 
 def _progress(stream: Stream, group: Group) -> Described:
-    """A group that has yet to catch up after a partition does not know its lag."""
+    """Returns the fields of XINFO that show how far a consumer group has read. The lag is null while the group has yet to
+    catch up after a partition.
+    """
     return {
         "last-delivered-id": text_of(group.last),
         "entries-read": None if group.read == UNKNOWN else group.read,
@@ -127,7 +131,7 @@ def groups(view: View, _name: bytes, key: Key) -> Value:
 
 
 def _full_count(view: View, words: list[bytes]) -> int | None:
-    """[FULL [COUNT n]]"""
+    """Parses the options [FULL [COUNT n]] of XINFO STREAM. Returns how many entries to show (0 for all), or None without FULL."""
     if [word.upper() for word in words[:2]] != [b"FULL", b"COUNT"][: len(words)] or len(words) not in (0, 1, 3):
         raise CommandError(wrong_options(view))
     count = integer_of(words[2]) if words[2:] else -1

@@ -30,7 +30,7 @@ from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, bulk
 
 DELIVERED_AT_ONCE = 200  # entries: a few milliseconds of the event loop
-_NO_GROUP = b"", b""  # it is told from empty names by its identity
+_NO_GROUP = b"", b""  # compared by identity, because a client may send empty names
 _NEW_WITHOUT_GROUP = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
 )
@@ -55,7 +55,7 @@ class _ReadOptions(Options):
 
 
 class _GroupOptions(_ReadOptions):
-    group: Annotated[tuple[bytes, bytes], check_value] = _NO_GROUP  # and the consumer
+    group: Annotated[tuple[bytes, bytes], check_value] = _NO_GROUP  # the group and the consumer
     noack: bool = False
 
 
@@ -85,7 +85,11 @@ _Streams: TypeAlias = Annotated[Reading, Rest(_streams)]
 
 
 def _reply(view: View, found: Sequence[tuple[bytes, bytes | Pieces]]) -> Value:
-    """`found` has encoded entries, or their tickets. It is encoded here, because a key may be in its map twice."""
+    """Returns the reply to XREAD or XREADGROUP, which maps each key to its entries, or null if nothing was found.
+
+    `found` has each key with its encoded entries, or with a ticket that stands for a long reply. The map is encoded here,
+    because a key may be in it twice. A reply with tickets is sent from here, and the result is then ANSWERED.
+    """
     if not found:
         return NULL_ARRAY[view.protocol]
     kind, pair = (b"%", b"") if view.protocol == 3 else (b"*", b"*2\r\n")
@@ -120,6 +124,9 @@ def has_group(view: View, key: bytes, group: bytes) -> Encoded:
 
 
 def _after(view: View, key: bytes, word: bytes) -> Id:
+    """Returns the ID behind which XREAD reads a stream, given the client's word for it: an ID, `$` for new entries, or `+`
+    for the last entry.
+    """
     stream_of(view, key)  # raises WrongType
     if word == b">":
         raise CommandError(_NEW_WITHOUT_GROUP)
@@ -150,8 +157,11 @@ def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Id:
 
 
 def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Value:
-    """If a later key or part is refused, the client gets the entries of the earlier ones. If its outcome is unknown, the client
-    gets that error, and the entries are pending."""
+    """Runs one try of XREADGROUP: delivers entries of each stream to the consumer, and returns the reply.
+
+    If a step is refused after some entries were delivered, the client gets those entries. If the outcome of a step is
+    unknown, the client gets that error, and the delivered entries stay pending.
+    """
     if options.group is _NO_GROUP:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     keys = reading.keys
@@ -176,13 +186,18 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
 
 
 def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
-    """In a step, the entries are pending by now, so no limit may refuse the reply alone."""
+    """Encodes the entries that XREADGROUP has delivered from one stream as an array reply. Within a step the reply has no
+    size limit, because the entries are already pending, and the client must get them.
+    """
     header = b"*%d\r\n" % len(values)
     entries = map(partial(entry_reply, view), values)
     return Encoded(header + b"".join(paced(entries))) if view.is_atomic else array_reply(header, len(values), entries)
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> None:
+    """Delivers entries of one stream to a consumer, in steps of at most DELIVERED_AT_ONCE, and appends them to `values`. If
+    `after` is NEW, these are new entries, and otherwise the consumer's pending entries behind that ID.
+    """
     (group, consumer) = options.group
     bytes_max = view.collection_bytes_max
     size = 0
@@ -202,6 +217,8 @@ def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: 
 
 
 def _wait(options: _ReadOptions, reading: Reading) -> Wait | None:
+    """Returns what XREAD or XREADGROUP waits for if it finds no entries, or None without the option BLOCK."""
+
     def wanted() -> list[str]:
         if isinstance(options, _GroupOptions):
             return [wanted_by(options.group[0])] * len(reading.keys)
@@ -229,8 +246,11 @@ def _is_long(options: _ReadOptions) -> bool:
 
 
 class _OfStreams(PlanFunction):
-    """`apart_if` keeps it at the node of its client, which notes what `$` means, and asks for the parts of a long reply. But a
-    MULTI may make it part of its step."""
+    """The handler of XREAD and XREADGROUP.
+
+    By itself, a command for which `apart_if` holds runs at its client's node, which remembers what `$` means and fetches the
+    pieces of a long reply. A MULTI may still make the command part of its step.
+    """
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:
         return False

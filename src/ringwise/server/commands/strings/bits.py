@@ -45,7 +45,9 @@ def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int 
 
 
 def _accesses(view: View, words: Sequence[bytes]) -> list[Access]:
-    """The words of BITFIELD are no options, but a program: their order matters."""
+    """Parses the words of BITFIELD into its GET, SET and INCRBY operations. Their order matters, because OVERFLOW applies
+    only to those behind it.
+    """
     accesses = []
     overflow = bits.WRAP
     at = 0
@@ -94,7 +96,9 @@ def bitfield(view: View, key: Key, accesses: _Accesses) -> Value:
 
 
 def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
-    """[first last [BYTE | BIT]]; None if the range is empty in any value."""
+    """Parses the range [first last [BYTE | BIT]] of BITCOUNT. Returns the first and last position and the bits in one unit,
+    or None if the range is empty whatever the value is.
+    """
     if len(words) not in (0, 2, 3):
         raise CommandError(SYNTAX)
     first, last = map(integer_of, words[:2] or (b"0", b"-1"))
@@ -109,7 +113,9 @@ def bitcount(view: View, key: Key, span: Late[Annotated[tuple[int, int, int] | N
 
 
 def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]:
-    """[first [last [BYTE | BIT]]]. Redis checks the unit before `last`."""
+    """Parses the range [first [last [BYTE | BIT]]] of BITPOS. Returns the first position, the last position (None if it is
+    not given), and the bits in one unit. As in Redis, the unit is checked before `last`.
+    """
     if len(words) > 3:
         raise CommandError(SYNTAX)
     first = integer_of(words[0]) if words else 0
@@ -121,7 +127,9 @@ def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]
 def bitpos(
     view: View, key: Key, bit: int, span: Late[Annotated[tuple[int, int | None, int], Rest(_searched)]]
 ) -> Value:
-    """Without a last position, the string goes on with zeros."""
+    """Answers BITPOS with the position of the first bit in the range that equals `bit`, or with -1 if there is none. If the
+    range has no last position, the string counts as followed by zeros.
+    """
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
     if (value := text_at(view, key)) is None:
@@ -133,21 +141,25 @@ def bitpos(
 
 
 def _range(value: Text, first: int, last: int, unit: int) -> range:
-    """The bits from the first to the last unit, both included; negative ones count from the end."""
+    """Returns the positions of the bits in a value from `first` to `last`, both included. These count in units of `unit`
+    bits, and from the end if they are negative.
+    """
     size = 8 * len(value) // unit
     first, last = (max(0, each + size if each < 0 else each) for each in (first, last))
     return range(first * unit, min(size, last + 1) * unit)
 
 
 def _bits_in(value: Text, positions: range) -> int:
-    """These bits as a number."""
+    """Returns the bits of a value at these positions as one integer, whose most significant bit is the first of them."""
     part = int.from_bytes(value[positions.start // 8 : (positions.stop + 7) // 8])
     return part >> -positions.stop % 8 & (1 << len(positions)) - 1
 
 
 @plan(stores=True, decides_if=always)
 def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value:
-    """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
+    """Runs BITOP, which combines the source strings bit by bit and stores the result under `target`. `combine` is None for
+    NOT. Returns the length of the result, which is that of the longest source; shorter sources are padded with zeros.
+    """
     if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     view.fetch_outlines(sources)

@@ -63,6 +63,9 @@ def _sequence(_view: View, text: bytes) -> int:
 
 
 def _overlapping(view: View, key: Key, level: Level) -> Level:
+    """Returns the level at which RW.INCR runs, whose reads must see its earlier writes. A quorum level is raised to one that
+    ensures this. Raises CommandError for any other level that is sloppy, or whose R + W does not exceed the number of owners.
+    """
     level = RAISED_QUORUM if level is QUORUM else RAISED_LOCAL_QUORUM if level is LOCAL_QUORUM else level
     topology = view.node.topology
     number = topology.owner_set[view.bucket.slot_of(key)]
@@ -89,6 +92,8 @@ def rw_incr(
     _seq: Annotated[None, choice(SEQ=None)],
     counter: Annotated[int, _sequence],
 ) -> Value:
-    """However often it is sent, it counts once."""
+    """Runs RW.INCR, which adds `amount` to a counter only once for each session and sequence number, however often it is
+    sent. Returns the counter's value, and whether this increment had been applied before.
+    """
     again = view.apply(key, counters.increment_once, amount, session, counter)
     return {"value": int(view.string(key) or b"0"), "again": int(again)}

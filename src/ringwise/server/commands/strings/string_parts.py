@@ -15,7 +15,9 @@ from ringwise.wire.replies import Value
 
 
 def text_at(view: View, key: bytes) -> string_parts.Text | None:
-    """As `view.string`, without a copy of a long one."""
+    """Returns the string under a key, or None if the key is absent. Unlike `view.string`, it does not copy a long value.
+    Raises WrongType for a key of another type.
+    """
     return string_parts.text_of(view.read(key), view.wall_ms)
 
 
@@ -42,7 +44,7 @@ def strlen(view: View, key: Key) -> Value:
 
 @read
 def getrange(view: View, key: Key, first: int, last: int) -> Value:
-    """From the first to the last byte, both included; negative positions count from the end."""
+    """Returns the bytes of a string from `first` to `last`, both included. Negative positions count from the end."""
     value = text_at(view, key) or b""
     start = max(0, first + len(value) if first < 0 else first)
     end = max(0, last + len(value) if last < 0 else last)
