@@ -34,14 +34,14 @@ class Context(msgspec.Struct, frozen=True):
     stamp: int = 0  # the greatest of the versions seen: a write with this context gets a greater one
 
     def token(self, key: bytes = b"") -> bytes:
-        """The context of `key` for a client to keep."""
+        """Returns the context as an opaque token for a client. The token is valid only for `key`."""
         dots = b"".join([entries.pack(actor, counter) for actor, counter in (*self.vector, *self.cloud)])
         body = self.stamp.to_bytes(8, "big") + len(self.vector).to_bytes(2, "big") + dots
         return urlsafe_b64encode(bytes((FORMAT,)) + xxh32_digest(key + body) + body).rstrip(b"=")
 
     @classmethod
     def parse(cls, token: bytes, key: bytes = b"") -> "Context":
-        """The context in a token that was made for `key`; raises BadContext."""
+        """Returns the context in a client's token. Raises BadContext if the token is malformed, or was not made for `key`."""
         if len(token) > TOKEN_BYTES_MAX:
             raise BadContext(f"the context has {len(token)} bytes, the limit is {TOKEN_BYTES_MAX}")
         try:
@@ -73,10 +73,10 @@ class HasDots(Protocol):
 
 
 class Progress(msgspec.Struct, frozen=True, gc=False):
-    """Which changes a state contains: all those of its vector and cloud, but for the missing ones.
+    """Says which changes a state contains: all changes whose dots are in its vector or cloud, except the missing ones.
 
-    A change is *missing* if the state has seen its dot, but lacks some of its effects: a later change, which covers it, or an
-    answer about a single member arrived first (V3).
+    A change is *missing* if the state has seen its dot, but lacks some of its effects. That happens if a later change that
+    replaces it, or an answer about a single member, arrived first (V3).
     """
 
     vector: Mapping[bytes, int]
@@ -88,15 +88,15 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
         return cls(dict(state.vector), frozenset(state.cloud), frozenset(missing))
 
     def has_seen(self, dot: Dot) -> bool:
-        """Whether the state has seen the dot of this change, even if the change is missing."""
+        """Returns whether the state has seen the dot of a change, even if some effects of the change are missing."""
         return dot[1] <= self.vector.get(dot[0], 0) or dot in self.cloud
 
     def contains(self, dot: Dot) -> bool:
-        """Whether the state has all effects of this change."""
+        """Returns whether the state has all effects of the change with this dot."""
         return self.has_seen(dot) and dot not in self.missing
 
     def includes(self, other: "Progress") -> bool:
-        """Whether this state has seen all dots that the other has seen, and lacks no change that the other contains."""
+        """Returns whether this state has seen all dots that `other` has seen, and lacks no change that `other` contains."""
         vector = self.vector
         for actor, counter in other.vector.items():
             if counter > vector.get(actor, 0):
@@ -106,17 +106,17 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
         return not any(map(other.contains, self.missing))
 
     def missing_in_join(self, other: "Progress") -> frozenset[Dot]:
-        """The missing changes of the join of both states."""
+        """Returns the dots of the changes that are still missing after this state and `other` have merged."""
         missing = self.missing | other.missing
         return frozenset(dot for dot in missing if not (self.contains(dot) or other.contains(dot)))
 
     def lists(self) -> tuple[list[Dot], list[Dot], list[Dot]]:
-        """(vector, cloud, missing), sorted as records and messages have them."""
+        """Returns the vector, the cloud and the missing changes as sorted lists, which is their form in records and messages."""
         return sorted(self.vector.items()), sorted(self.cloud), sorted(self.missing)
 
 
 class DotSet:
-    """A set of dots that can grow. Only this class knows how vector and cloud go together."""
+    """Is a mutable set of dots, kept as a version vector and a cloud of the dots beyond gaps."""
 
     __slots__ = ("cloud", "vector")
 
@@ -138,7 +138,9 @@ class DotSet:
             self._compact()
 
     def add(self, dots: Iterable[Dot]) -> None:
-        """Adds some dots, which are in ascending order. Mostly each is the next one of its actor, and the cloud is empty."""
+        """Adds dots, which must be in ascending order. A dot extends the vector if it is its actor's next one, and goes into
+        the cloud if it lies beyond a gap.
+        """
         if self.cloud:
             self.cloud.update(dots)
             self._compact()
@@ -152,7 +154,9 @@ class DotSet:
                 self.cloud.add((actor, counter))
 
     def remove(self, dots: Iterable[Dot]) -> None:
-        """Removes some dots. Those of the vector leave gaps, so later dots move into the cloud."""
+        """Removes dots. A dot that is removed from the vector leaves a gap, so the later dots of its actor move into the
+        cloud.
+        """
         for actor, counter in dots:
             reached = self.vector.get(actor, 0)
             self.cloud.discard((actor, counter))
@@ -162,11 +166,11 @@ class DotSet:
         self.vector = {actor: counter for actor, counter in self.vector.items() if counter}
 
     def has_actor(self, actor: bytes) -> bool:
-        """Whether it has any dot of this actor."""
+        """Returns whether the set has any dot of this actor."""
         return actor in self.vector or any(other == actor for other, _ in self.cloud)
 
     def last_counters(self, prefix: bytes) -> dict[bytes, int]:
-        """The greatest counter of each actor that begins with `prefix`."""
+        """Returns the greatest counter of each actor whose name begins with `prefix`."""
         counters = {actor: counter for actor, counter in self.vector.items() if actor.startswith(prefix)}
         for actor, counter in self.cloud:
             if actor.startswith(prefix):
@@ -174,10 +178,11 @@ class DotSet:
         return counters
 
     def lists(self) -> tuple[list[Dot], list[Dot]]:
-        """(vector, cloud), sorted as records and contexts have them."""
+        """Returns the vector and the cloud as sorted lists, which is their form in records and contexts."""
         return sorted(self.vector.items()), sorted(self.cloud)
 
     def _compact(self) -> None:
+        """Moves the dots that no longer lie beyond a gap from the cloud into the vector."""
         beyond: set[Dot] = set()
         for actor, counter in sorted(self.cloud):
             reached = self.vector.get(actor, 0)

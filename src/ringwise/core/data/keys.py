@@ -23,7 +23,7 @@ from xxhash import xxh3_64_digest, xxh3_64_intdigest
 from ringwise.core.errors import KeyTooLong, RecordDamaged
 
 BUCKET_BYTES = 6
-BUCKET_NUMBER_BYTES = 2  # the first of them; the incarnation follows
+BUCKET_NUMBER_BYTES = 2  # The bucket's number comes first, and its incarnation follows.
 HASH_BYTES = 6
 POSITION_BITS = 39  # the lower bits of a position, which are from the hash; the slot is above them
 _CUT_BITS = 8 * HASH_BYTES - POSITION_BITS  # the bits of hash48 that a position does not have
@@ -36,7 +36,7 @@ ENGINE_SHIFT = 30
 FLUSHES_MASK = (1 << ENGINE_SHIFT) - 1
 
 KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
-_SIZES = [size.to_bytes(2, "big") for size in range(USUAL_KEY_BYTES + 1)]  # of most keys
+_SIZES = [size.to_bytes(2, "big") for size in range(USUAL_KEY_BYTES + 1)]  # encoded lengths of usual keys
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
 _NAME_AT = _REST_AT + 2
@@ -72,22 +72,25 @@ HINTS = BucketIncarnation(0xFFFF, 0)  # behind all buckets of users, and never f
 
 
 def first_incarnation(engine: str) -> int:
-    """The incarnation of a new bucket."""
+    """Returns the incarnation number with which a new bucket starts. Its upper two bits name the storage engine."""
     return ENGINES.index(engine) << ENGINE_SHIFT | 1
 
 
 def is_btree_row(row_key: bytes) -> bool:
-    """Whether a row key, or its prefix, is of a bucket with the engine `btree`."""
+    """Returns whether a row key, or its prefix, belongs to a bucket with the engine `btree`."""
     return row_key[BUCKET_NUMBER_BYTES] >> 6 == 1
 
 
 def is_memory_row(row_key: bytes) -> bool:
-    """The same for the engine `memory`."""
+    """Returns whether a row key, or its prefix, belongs to a bucket with the engine `memory`."""
     return row_key[BUCKET_NUMBER_BYTES] >> 6 == 2
 
 
 def may_have_pages(row_key: bytes) -> bool:
-    """Hints, and the snapshots of `memory` buckets, have whole records (S10)."""
+    """Returns whether a collection under this row key may be stored in pages (S10).
+
+    Hints and the snapshots of `memory` buckets always store whole records.
+    """
     return not (is_memory_row(row_key) or row_key.startswith(HINTS.prefix))
 
 
@@ -95,16 +98,20 @@ WHOLE_SLOT = b"\xff"  # as the `row` of a hint: it stands for all keys of a `mem
 
 
 def is_whole_slot(row_key: bytes) -> bool:
+    """Returns whether the row key of a hint has a suffix behind its key. Such a hint stands for a whole slot (`WHOLE_SLOT`)."""
     return len(row_key) > KEY_AT + len(key_of(row_key))
 
 
 def key_of(row_key: bytes) -> bytes:
-    """The client's key in a row key."""
+    """Returns the client's key in a row key."""
     return row_key[KEY_AT : KEY_AT + int.from_bytes(row_key[BUCKET_BYTES:KEY_AT], "big")]
 
 
 def extra_room_of(row_key: bytes) -> int:
-    """For how many further keys a long one counts, in a queue that is limited by their number."""
+    """Returns how many extra places a long key takes in a queue that is limited by its number of keys.
+
+    A key of up to USUAL_KEY_BYTES takes no extra place.
+    """
     return max(0, len(row_key) - KEY_AT - 1) // USUAL_KEY_BYTES
 
 
@@ -113,17 +120,17 @@ def hash48(key: bytes) -> bytes:
 
 
 def position_of(slot: int, key: bytes) -> int:
-    """The position of a key in a scan, which has the order of the storage keys."""
+    """Returns the scan position of a key, which is made of its slot and its hash. Positions sort as storage keys do."""
     return slot << POSITION_BITS | xxh3_64_intdigest(key) >> 64 - POSITION_BITS
 
 
 def position_in(stored: bytes) -> int:
-    """The position of a storage key."""
+    """Returns the scan position of a storage key, which is made of its slot and its hash."""
     return int.from_bytes(stored[:2] + stored[_HASH_AT:_REST_AT]) >> _CUT_BITS
 
 
 def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
-    """Returns `position_in`, and the row key of `split_storage_key`, for each storage key."""
+    """Returns the scan position and the row key of each storage key. Raises RecordDamaged if a storage key is damaged."""
     # hot path: most keys are intact, and have no `row`. So it checks their hashes and lengths in columns.
     names = keys_in(stored)
     heads = b"".join([key[_HEAD] for key in stored])
@@ -145,12 +152,12 @@ def keys_in(stored: list[bytes]) -> list[bytes]:
 
 
 def slots_of_range(start: int, end: int) -> tuple[int, int]:
-    """The first slot of a range of positions, and the one behind the last."""
+    """Returns the slots that the scan positions from `start` up to `end` touch, as (first slot, last slot + 1)."""
     return start >> POSITION_BITS, (end - 1 >> POSITION_BITS) + 1
 
 
 def first_storage_key(bucket: bytes, position: int) -> bytes:
-    """The first possible storage key of a bucket at this position."""
+    """Returns the smallest storage key that a bucket can have at this scan position."""
     hashed = (position & (1 << POSITION_BITS) - 1) << _CUT_BITS
     return (position >> POSITION_BITS).to_bytes(2, "big") + bucket + hashed.to_bytes(HASH_BYTES, "big")
 
@@ -162,7 +169,7 @@ def storage_key(slot: int, row_key: bytes) -> bytes:
 
 
 def pages_of(stored: bytes) -> bytes:
-    """The beginning of the storage keys of all pages in the slot and the bucket of this one."""
+    """Returns the prefix that the storage keys of all pages share in the slot and bucket of the storage key `stored`."""
     return stored[:_HASH_AT] + _PAGE
 
 
@@ -171,12 +178,15 @@ def is_page(stored: bytes) -> bool:
 
 
 def behind_pages(stored: bytes) -> bytes:
-    """The first possible storage key behind `pages_of`."""
+    """Returns the smallest storage key that sorts after all pages in the slot and bucket of the storage key `stored`."""
     return pages_of(stored)[:-1] + b"\1"
 
 
 def split_storage_key(stored: bytes) -> tuple[int, bytes]:
-    """(slot, row key) of a storage key; raises RecordDamaged if its parts do not fit together (S4)."""
+    """Returns the slot and the row key in a storage key.
+
+    Raises RecordDamaged if the storage key is cut short, or does not match its hash (S4).
+    """
     row_key = stored[2:_HASH_AT] + stored[_REST_AT:]
     if len(row_key) < KEY_AT or len(row_key) < (
         end := KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1])

@@ -26,7 +26,7 @@ def are_simple(records: Sequence[bytes]) -> bool:
 
 
 def have_own_checksums(plain: Sequence[bytes]) -> bool:
-    """Returns whether all are intact."""
+    """Returns whether the checksum of each plain record matches its body."""
     return list(map(xxh3_64_digest, map(_body, plain))) == list(map(_checksum, plain))
 
 

@@ -63,13 +63,11 @@ ROWS = 3
 DELTA = 4  # changes of a collection, in frames and in the log (core/data/collections/deltas.py)
 STUB = 5  # in frames, in the place of a large state, which the receiver fetches in pages (core/transfer/catch_up.py)
 EXCERPT = 6  # in frames: some members of a state (core/data/collections/collection_excerpts.py)
-SUPPLEMENT = (
-    7  # what a reader lacks of a state, in pages and in the log (core/data/collections/collection_supplement.py)
-)
-REGISTER = 8  # that of a linearizable key up to release 0.4.0 (core/data/merging/register.py)
-REGISTER_CHANGE = 9  # in the log: such a record, with a delta in the place of its large state
+SUPPLEMENT = 7  # in pages and in the log: what a reader lacks (core/data/collections/collection_supplement.py)
+REGISTER = 8  # the record of a linearizable key up to release 0.4.0 (core/data/merging/register.py)
+REGISTER_CHANGE = 9  # in the log: a register, with a delta in the place of its large state
 PAGED = 10  # a long string that was changed in parts (core/data/strings/large_string.py)
-PATCH = 11  # in frames and in the log: such changes (core/data/strings/patches.py)
+PATCH = 11  # in frames and in the log: edits of a paged string (core/data/strings/patches.py)
 HEAD = 12  # mostly in an engine: a large collection without its stored pages (core/data/collections/head.py)
 RANGES = 13  # only in frames: where two states differ (core/data/collections/reconciliation.py)
 
@@ -81,11 +79,11 @@ DOT_AT = 18
 COUNTER_AT = 34
 OTHERS_AT = 38
 ROWS_BODY_AT = FORM_AT + 1 + CHECKSUM_BYTES
-PAGED_HEAD_AT = FORM_AT + 1 + 4  # behind its length
+PAGED_HEAD_AT = FORM_AT + 1 + 4  # The four bytes before the head are its length.
 
 # Offsets in a register.
 REGISTER_BALLOTS_AT = ROWS_BODY_AT
-REGISTER_BASE_AT = REGISTER_BALLOTS_AT + 2 * BALLOT_BYTES + 4  # behind its length
+REGISTER_BASE_AT = REGISTER_BALLOTS_AT + 2 * BALLOT_BYTES + 4  # The four bytes before the base are its length.
 _BASE_LENGTH = slice(REGISTER_BASE_AT - 4, REGISTER_BASE_AT)
 
 # What the code that reads a record raises if the checksum is right, and the content is not.
@@ -102,7 +100,7 @@ Dot = tuple[Actor, Counter]
 
 
 LONG_BYTES = 256 * 1024  # a value of this size is copied as seldom as possible
-STAND_IN = b"<a long value>"  # takes its place while the record is made
+STAND_IN = b"<a long value>"  # takes the place of a long value while its record is made
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -133,7 +131,7 @@ class Record(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Living(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A `Record` whose dots are not decoded."""
+    """Is a `Record` in which only the siblings are decoded. The vector and the cloud stay encoded."""
 
     vector: msgspec.Raw
     cloud: msgspec.Raw
@@ -146,16 +144,20 @@ class Delta(msgspec.Struct, array_like=True, frozen=True):
     names: list[bytes]  # the members or fields of the covered versions
     covered: list[Dot]  # versions that were replaced or removed, but for those of `overwritten`
     siblings: list[Sibling]  # new versions
-    overwritten: list[Dot] = []  # changes that are complete in it, and have left no version
-    repeated: list[Dot] = []  # of the siblings: sent again, without the versions that they covered
+    overwritten: list[Dot] = []  # changes that the delta carries completely, and that have left no version
+    repeated: list[Dot] = []  # siblings that are sent again, without the versions that they covered
 
     def changes(self) -> list[Dot]:
-        """The changes that are complete in it: a state that merges it has all their effects."""
+        """Returns the dots of the changes that the delta carries completely. A state that merges the delta has all their
+        effects.
+        """
         alive = [(each.actor, each.counter) for each in self.siblings]
         return [*self.overwritten, *([dot for dot in alive if dot not in self.repeated] if self.repeated else alive)]
 
     def dots(self) -> list[Dot]:
-        """All dots that a state has seen once it has merged the delta, in ascending order."""
+        """Returns all dots that the delta mentions, in ascending order. A state has seen these dots once it has merged the
+        delta.
+        """
         return sorted({*self.covered, *self.overwritten, *dots_in(self.siblings)})
 
 
@@ -178,7 +180,10 @@ class _Rows(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Indexed(bytes):
-    """The base of `IndexedCollection` and `LargeString`. As bytes, it is only the beginning; disks and peers get `encoded()`."""
+    """Is a record that is kept in pages in memory. This is the base class of `IndexedCollection` and `LargeString`.
+
+    The object's own bytes are only the beginning of the record. Disks and peers get `encoded()`.
+    """
 
     encoded_size: int  # in bytes, about
     memory_size: int  # in bytes, about
@@ -191,7 +196,10 @@ class Indexed(bytes):
 
 
 class LargeRegister(Indexed):
-    """A register whose state is a large collection. As bytes, it ends before the state."""
+    """Is a register (the record of a linearizable key in release 0.4.0) whose state is a large collection.
+
+    The object's own bytes end before the state.
+    """
 
     collection: Indexed
 
@@ -203,7 +211,9 @@ class LargeRegister(Indexed):
 
 
 def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
-    """`head`: the record without its state."""
+    """Returns a register that consists of `head`, which is the register's bytes up to its state, and a large collection as
+    the state.
+    """
     record = LargeRegister(head)
     record.collection = collection
     record.encoded_size = len(head) + collection.encoded_size
@@ -212,7 +222,10 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
 
 
 def with_indexed_state(register: bytes, state: Indexed) -> bytes:
-    """Returns a register whose state is in this indexed form. One with a base stays as it is."""
+    """Returns the register with its state replaced by `state`, which is the indexed form of the same state.
+
+    A register that also keeps an earlier ordinary record, its base, is returned unchanged.
+    """
     return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
 
@@ -229,37 +242,40 @@ _rows_decoder = msgspec.msgpack.Decoder(_Rows)
 _piece_decoder = msgspec.msgpack.Decoder(list[Sibling])
 pack = _encoder.encode
 unpack_general = _decoder.decode  # the bytes behind the form; as `unpack`, for a caller that needs the state once
-unpack_living = msgspec.msgpack.Decoder(_Living).decode  # the same, for a caller that needs only `siblings`
+unpack_living = msgspec.msgpack.Decoder(_Living).decode  # decodes only `siblings` from these bytes
 _dot_of = attrgetter("actor", "counter")
 
 
 def encoded(record: bytes) -> bytes:
-    """The complete bytes of a record, to be stored or sent."""
+    """Returns the complete bytes of a record, to be stored or sent."""
     return record.encoded() if isinstance(record, Indexed) else record
 
 
 def size_of(record: bytes) -> int:
-    """About how many bytes are stored or sent."""
+    """Returns about how many bytes the record takes when it is stored or sent."""
     return record.encoded_size if isinstance(record, Indexed) else len(record)
 
 
 def memory_size_of(record: bytes) -> int:
-    """About how many bytes of memory it takes, without the header that every object has."""
+    """Returns about how many bytes of memory the record takes, without the header that every Python object has."""
     return record.memory_size if isinstance(record, Indexed) else len(record)
 
 
 def is_ordinary_state(record: bytes) -> bool:
-    """Whether it is a whole state with values or members, and not a change, a part, or the record of a linearizable key."""
+    """Returns whether the record has the form plain, general or rows.
+
+    That excludes an empty record, a delta, an excerpt, a register and a paged string.
+    """
     return bool(record) and PLAIN <= record[FORM_AT] <= ROWS
 
 
 def is_simple(record: bytes) -> bool:
-    """Returns whether the record is plain or general. Such a one has no members and no pages, so it is quick to examine."""
+    """Returns whether the record is plain or general. Such a record has no members and no pages, so it is quick to examine."""
     return len(record) > FORM_AT and record[FORM_AT] < ROWS
 
 
 def is_row(sibling: Sibling) -> bool:
-    """Whether a version belongs to one member of a set or sorted set, or to one field of a hash (or_set.py, or_map.py)."""
+    """Returns whether a version belongs to one member of a collection, such as a field of a hash or an element of a list."""
     return sibling.content_type.startswith(ROW_TYPES)
 
 
@@ -272,7 +288,11 @@ order: Callable[[Sibling], tuple[bytes, int, int, int, int, str, bool, bytes]] =
 
 
 def sort_siblings(siblings: list[Sibling], may_pause: bool = False) -> None:
-    """Sorts very many siblings, in pieces (`PIECE`)."""
+    """Sorts a long list of siblings in place, by their dots.
+
+    It sorts in pieces, so that no single call blocks other threads for long. With `may_pause`, the fiber may pause between
+    pieces.
+    """
     parts: dict[tuple[bytes, int], list[Sibling]] = {}
     for each in paced(siblings) if may_pause else siblings:
         parts.setdefault((each.actor, each.counter // PIECE), []).append(each)
@@ -286,13 +306,15 @@ def with_checksum(body: bytes) -> bytes:
 
 
 def bytes_header(value: bytes) -> bytes:
-    """What msgpack puts before a value of 64 KiB or more."""
+    """Returns the header that msgpack puts before a value of 64 KiB or more."""
     return b"\xc6" + len(value).to_bytes(4, "big")
 
 
 def with_long_value(record: bytes, value: bytes) -> bytes:
-    """A record whose only value is STAND_IN, with this one in its place. It is copied only once. In msgpack, STAND_IN has a
-    header of two bytes."""
+    """Returns the record with `value` in place of the placeholder STAND_IN, and with a new checksum.
+
+    STAND_IN must be the record's only value; in msgpack it has a header of two bytes. The long value is copied only once.
+    """
     head, _, tail = record[CHECKSUM_BYTES:].rpartition(STAND_IN)
     parts = (head, value, tail) if record[FORM_AT] == PLAIN else (head[:-2], bytes_header(value), value, tail)
     checksum = xxh3_64()
@@ -302,7 +324,7 @@ def with_long_value(record: bytes, value: bytes) -> bytes:
 
 
 class _Viewed(msgspec.Struct, array_like=True):
-    """A Record whose values are not copied."""
+    """Is a `Record` whose values are views of the encoded bytes, so that decoding copies no value."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -315,7 +337,11 @@ _viewed_decoder = msgspec.msgpack.Decoder(_Viewed)
 
 
 def without_long_values(record: bytes) -> bytes:
-    """The record with its long strings cut, for callers that need only its versions. Its checksum is no longer right."""
+    """Returns the record with its long strings shortened or emptied, for callers that need only its dots, stamps and
+    expiries.
+
+    The checksum of the result is no longer right.
+    """
     if record[FORM_AT] != GENERAL:
         return record[: LONG_BYTES // 2] if record[FORM_AT] == PLAIN else record
     state = _viewed_decoder.decode(memoryview(record)[COUNT_AT:])
@@ -324,13 +350,17 @@ def without_long_values(record: bytes) -> bytes:
 
 
 def head_hash(vector: list[Dot], cloud: list[Dot], world: int, partial: int) -> int:
-    """The part of a rows checksum that is not about siblings."""
+    """Returns the hash of everything in a state except its siblings. It is one term of the checksum of a rows record."""
     return xxh3_64_intdigest(pack((vector, cloud, world, partial)))
 
 
 def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = (), may_pause: bool = False) -> bytes:
-    """The bytes of a rows record with this checksum, which does not include `missing`: two owners with the same versions may lack
-    different changes."""
+    """Encodes a state as a rows record with the given checksum.
+
+    `missing` has the dots of changes that the state has seen, but whose effects it lacks. The checksum does not include them,
+    because two owners with the same versions may lack different changes. With `may_pause`, the fiber may pause while it
+    encodes a large state.
+    """
     siblings = state.siblings
     if len(siblings) <= PIECE:
         fields = (state.vector, state.cloud, siblings, state.world, state.partial)
@@ -346,14 +376,14 @@ def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = (), may
 
 
 def _array_head(count: int) -> bytes:
-    """The first bytes of an array of `count` elements in msgpack."""
+    """Returns the header of a msgpack array of `count` elements."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdd" + count.to_bytes(4, "big")
 
 
 def decode_rows(record: bytes) -> tuple[Record, list[Dot]]:
-    """The state of a rows record that was accepted before, and its missing changes."""
+    """Decodes a rows record without checking it. Returns its state, and the dots of the changes whose effects the state lacks."""
     rows = _rows_decoder.decode(memoryview(record)[ROWS_BODY_AT:])
     siblings: list[Sibling] = []
     for at in range(0, len(rows.siblings), PIECE):
@@ -370,13 +400,19 @@ def _rows_checksum(state: Record, siblings: Iterable[Sibling], total: int = 0) -
 
 
 def rows_checksum_after(record: bytes, before: Record, after: Record, changed: Iterable[Sibling]) -> bytes:
-    """The same from the checksum of a rows record and its state `before`, and the versions that only one of the states has."""
+    """Returns the checksum of the state `after`, without hashing all its versions.
+
+    `record` is the rows record of the state `before`. `changed` has the versions that only one of the two states has.
+    """
     total = _unpack_checksum(record)[0] ^ head_hash(before.vector, before.cloud, before.world, before.partial)
     return _rows_checksum(after, changed, total)
 
 
 def is_intact(record: bytes) -> bool:
-    """Whether the checksum is right: enough for records that this program encoded before they were stored or sent (S4)."""
+    """Returns whether the checksum of the record matches its bytes.
+
+    That check is enough for records that Ringwise itself has encoded before they were stored or sent (S4).
+    """
     if not record or isinstance(record, Indexed):
         return True
     if len(record) <= FORM_AT:
@@ -396,7 +432,10 @@ def is_intact(record: bytes) -> bool:
 
 
 def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
-    """The canonical bytes of a state; b"" for the empty state. `rows_checksum`: the one that it has if it has rows."""
+    """Returns the canonical bytes of a state, or b"" for the empty state.
+
+    A caller that already knows the checksum of a state with members passes it as `rows_checksum`, which saves hashing them.
+    """
     # hot path
     global _last
     siblings = state.siblings
@@ -414,7 +453,7 @@ def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
 
 
 def decode(record: bytes) -> Record:
-    """The state in bytes from a disk or a peer. Raises RecordDamaged if `encode` would not have written them."""
+    """Decodes and checks a record from a disk or a peer. Raises RecordDamaged if `encode` would not have written these bytes."""
     if not record:
         return NOTHING
     if isinstance(record, Indexed):
@@ -460,7 +499,9 @@ def _remember(record: bytes, state: Record) -> None:
 
 
 def unpack(record: bytes) -> Record:
-    """The state in bytes that were accepted before. Callers must not change it, since it may be cached."""
+    """Decodes a record that was checked before, and returns its state. Callers must not change the state, because it may be
+    cached.
+    """
     # hot path
     global _last
     if not record:
@@ -495,14 +536,17 @@ def unpack(record: bytes) -> Record:
 
 
 def head_of(record: bytes) -> bytes:
-    """A paged record as an ordinary one with an empty value; any other record as it is. For all that needs no value."""
+    """Returns a paged string as an ordinary record with an empty value, for callers that do not need the value.
+
+    Any other record is returned unchanged.
+    """
     if not record or record[FORM_AT] != PAGED:
         return record
     return record[PAGED_HEAD_AT : PAGED_HEAD_AT + int.from_bytes(record[COUNT_AT:PAGED_HEAD_AT], "big")]
 
 
 def split_paged(record: bytes) -> tuple[bytes, memoryview]:
-    """The head and the value in the complete bytes of a paged record."""
+    """Splits the complete bytes of a paged string into its head, which is a record with an empty value, and its value."""
     head = head_of(record)
     return head, memoryview(record)[PAGED_HEAD_AT + len(head) :]
 
@@ -512,12 +556,15 @@ def paged_checksum(head: bytes, value_bytes: int, pages_hash: int) -> bytes:
 
 
 def with_value(head: Record, value: bytes) -> Record:
-    """The state of a paged record."""
+    """Returns the whole state of a paged string, by putting `value` into the empty version of its head."""
     siblings = [each if each.content_type[:1] == "\0" else structs.replace(each, value=value) for each in head.siblings]
     return structs.replace(head, siblings=siblings)
 
 
 def _decode_head(head: bytes) -> Record:
+    """Decodes and checks the head of a paged string. Raises RecordDamaged unless the head has exactly one value, which is
+    empty.
+    """
     state = decode(head) if len(head) > FORM_AT and head[FORM_AT] in (PLAIN, GENERAL) else NOTHING
     values = [each for each in state.siblings if each.content_type != "\0e"]  # which is an expiry
     if len(values) != 1 or values[0].content_type[:1] == "\0" or values[0].tombstone or values[0].value:
@@ -535,7 +582,7 @@ def state_of(record: bytes) -> bytes:
 
 
 def _plain_body(state: Record) -> bytes | None:
-    """The plain form of a state with one value, or None if it has none."""
+    """Encodes a state with one value in the plain form, without a checksum. Returns None if the state does not fit that form."""
     vector = state.vector
     one = state.siblings[0]
     if state.cloud or state.world or state.partial or len(vector) > PLAIN_ACTORS_MAX:
@@ -564,7 +611,7 @@ def _unpack_plain(record: bytes) -> Record:
 
 
 def _check(state: Record) -> None:
-    """The invariants that types do not hold."""
+    """Raises RecordDamaged unless the context and the siblings are sorted, and the context covers the dot of every sibling."""
     if not is_well_formed(state.vector, state.cloud):
         raise RecordDamaged("its context is out of order")
     if not _ascending([order(sibling) for sibling in state.siblings]):
@@ -576,7 +623,7 @@ def _check(state: Record) -> None:
 
 
 def is_well_formed(vector: list[Dot], cloud: list[Dot]) -> bool:
-    """Whether both are sorted, and the cloud has only dots beyond a gap."""
+    """Returns whether the vector and the cloud are sorted, no counter is 0, and the cloud has only dots beyond a gap."""
     counters = dict(vector)
     return (
         _ascending([actor for actor, _ in vector])

@@ -90,7 +90,10 @@ class BatchMaker:
         return batch
 
     def _add_rows(self, batch: RowBatch, run: Run, rows_max: int, bytes_max: int) -> int:
-        """Adds the first rows of a run to the batch, and returns their size."""
+        """Adds the first rows of a run to the batch, up to about the given limits, and returns their size in bytes.
+
+        The other rows are kept for the next batch.
+        """
         keys = list(map(_key_in, run))
         records = list(map(_record_in, run))
         sizes: list[int] = list(accumulate(map(add, map(len, keys), map(len, records))))

@@ -29,7 +29,7 @@ from ringwise.core.data.merging.versions import max_stamp
 
 
 class Amendment(Struct, array_like=True, frozen=True):
-    """The next rows that differ from those of the earlier body."""
+    """Is one portion of the rows in which a staged copy has to change, because its source has changed."""
 
     rows: dict[bytes, Row]  # by their keys. An empty one is removed
     last_counter: int = 0  # of the new actor, in the last amendment of a body
@@ -40,7 +40,11 @@ class Amendment(Struct, array_like=True, frozen=True):
 
 
 def can_amend(earlier: Source, source: Source) -> bool:
-    """Returns whether equal rows of both show the same, and whether some may be equal."""
+    """Returns whether a copy that was built from `earlier` can be updated to `source` by sending only the rows that differ.
+
+    That needs the same type and the same cut, so that equal rows mean the same. The source must also not have been replaced
+    entirely.
+    """
     state = as_indexed(source.record)
     is_continued = state is not None and state.totals.oldest_stamp <= max_stamp(earlier.record)
     return is_continued and earlier.role == source.role and earlier.cut == source.cut
@@ -49,7 +53,11 @@ def can_amend(earlier: Source, source: Source) -> bool:
 def amend(
     earlier: Source, vector: Mapping[bytes, int], source: Source, actor: bytes, stamp: int
 ) -> Generator[Amendment, object, None]:
-    """Yields what makes a copy of `source` from that of `earlier`, which has this vector. Raises PageUnreadable."""
+    """Yields the amendments that turn a staged copy of `earlier` into a copy of `source`.
+
+    `vector` is the version vector of the staged copy. The new rows get dots of `actor`, and `stamp`. Raises PageUnreadable if
+    a page cannot be read.
+    """
     tree = source.rows
     summaries = source.summary_keys()
     seen = sorted({**vector, actor: tree.size}.items())
@@ -73,7 +81,7 @@ def amend(
 
 
 def amended(body: Growing, actor: bytes, amendment: Amendment) -> Growing:
-    """Returns the body with the rows of an amendment. Raises PageUnreadable."""
+    """Returns the staged copy `body` with the rows of an amendment applied. Raises PageUnreadable if a page cannot be read."""
     rows, removed, derived = body.trees
     new = {key[rows.hash_bytes :]: row for key, row in amendment.rows.items()}
     rows, old = rows.with_rows(new)

@@ -26,7 +26,9 @@ def bodies_of(state: IndexedCollection) -> Sequence[IndexedCollection]:
 
 
 def with_types(state: IndexedCollection, roles: Container[str]) -> bytes:
-    """The record with only the members of these types. The dots of the others stay seen. It reads no page."""
+    """Returns the record with only the members of the content types `roles`. The dots of the other members stay seen. This
+    reads no page.
+    """
     if all(role in roles for role in state.by_type):
         return state
     if kept := [body for body in state.bodies if body.content_type in roles]:
@@ -43,7 +45,10 @@ def rows_of(state: IndexedCollection, role: str) -> Rows:
 
 
 def differing_rows(one: IndexedCollection, other: IndexedCollection) -> Iterator[tuple[Row, Row]]:
-    """The versions that each state has of the members that differ. It reads no page that both share."""
+    """Yields, for each member in which two collections differ, its versions in `one` and its versions in `other`.
+
+    It reads no page that both collections share.
+    """
     for role in other.by_type | one.by_type:
         mine = rows_of(one, role)
         theirs = rows_of(other, role)

@@ -35,7 +35,9 @@ from ringwise.core.errors import RecordDamaged
 
 
 def ordinary_state(record: bytes) -> bytes:
-    """Returns the record from before the key became linearizable, or b"" if an accepted state has replaced it for good."""
+    """Returns the record that the key had before it became linearizable, or b"" if an accepted state has replaced that record
+    for good.
+    """
     register = decode(record)
     return register.state if register.accepted == NO_BALLOT else register.base
 
@@ -47,17 +49,24 @@ def without_promise(record: bytes) -> bytes:
 
 
 def with_state(record: bytes, state: bytes) -> bytes:
-    """Returns the record with another state. This is the reverse of `record.state_of`."""
+    """Returns a register with its state replaced by `state`, and its ballots kept. For any other record, it returns `state`
+    itself.
+
+    This is the reverse of `record.state_of`.
+    """
     return decode(record)._replace(state=state).encode() if needs_conversion(record) else state
 
 
 def unconverted(state: bytes) -> bytes:
-    """Returns a record with this state that needs conversion, and has no ballots."""
+    """Wraps a state in a register without ballots, so that the key counts as one that still needs conversion."""
     return Register(NO_BALLOT, NO_BALLOT, state).encode()
 
 
 def is_tentative(record: bytes) -> bool:
-    """Returns whether the state was accepted without a prepare. It lasts only if nearly all owners have it."""
+    """Returns whether the state of a register was accepted with a fast ballot, that is, without a Paxos prepare.
+
+    Such a state lasts only if nearly all owners have it.
+    """
     return is_fast(decode(record).accepted)
 
 
@@ -67,11 +76,12 @@ def hides_ordinary_state(record: bytes) -> bool:
 
 
 def without_dead_state(record: bytes, stamp: int) -> bytes | None:
-    """Returns what is left when all owners drop a dead record that needs conversion (V8), or None if it has to stay.
+    """Returns what is left of a dead register after a round of tombstone collection (V8), or None if the register has to
+    stay.
 
-    It stays if it hides an ordinary state, or has a promise after `stamp`, whose proposer may go on from it. Otherwise it loses
-    its state first, and its promise in the next round. If the owners dropped both at once, some of them could acknowledge an
-    ordinary write, which the state of another owner would replace.
+    The register stays if it hides an ordinary state, or has promised a ballot after `stamp`, whose proposer may still use it.
+    Otherwise it loses its state first, and its promise in the next round, for which the result is b"". If the owners dropped
+    both at once, some of them could acknowledge an ordinary write, which the state of another owner would replace.
     """
     register = decode(record)
     if register.base or stamp_of(register.promised) > stamp:
@@ -80,7 +90,10 @@ def without_dead_state(record: bytes, stamp: int) -> bytes | None:
 
 
 def checked_parts(record: bytes) -> tuple[int, list[bytes]]:
-    """Returns the greatest stamp of the ballots, and the ordinary records inside. Raises RecordDamaged."""
+    """Returns the greatest stamp of a register's ballots, and the ordinary records inside the register.
+
+    Raises RecordDamaged if the register's checksum does not match.
+    """
     register = decode(record)
     if register.encode() != record:
         raise RecordDamaged("its checksum does not match")
@@ -92,12 +105,15 @@ def checked_parts(record: bytes) -> tuple[int, list[bytes]]:
 
 
 def is_logged_change(row: bytes) -> bool:
-    """Returns whether a row of the log is the change of a record that needs conversion. Today's nodes log none."""
+    """Returns whether a row of the commit log is the change of a register. Only releases up to 0.4.0 have logged such rows."""
     return is_change(row)
 
 
 def after_logged_change(record: bytes, row: bytes) -> bytes | None:
-    """Returns the record after such a change, or None if the change was made from another record."""
+    """Applies the logged change of a register to the record, and returns the result.
+
+    Returns None if the change in `row` was made from another record.
+    """
     change = decode_change(row)
     state = state_of(record)
     if patches.is_patch(change.delta):
@@ -109,7 +125,9 @@ def after_logged_change(record: bytes, row: bytes) -> bytes | None:
 
 
 def is_past_change(record: bytes, row: bytes) -> bool:
-    """Returns whether the record is gone, or at least as new as the result of such a change."""
+    """Returns whether the logged change of a register in `row` is obsolete: the record is gone, or has accepted a ballot at
+    least as great.
+    """
     return not record or decode(record).accepted >= decode_change(row).accepted
 
 
@@ -117,14 +135,17 @@ def is_past_change(record: bytes, row: bytes) -> bool:
 
 
 def is_refused(theirs: bytes, merged: bytes) -> bool:
-    """Returns whether a merge has refused the later state of another owner. Then only a step can make the owners equal."""
+    """Returns whether the merged record lacks the later state that another owner has accepted in its register `theirs`.
+
+    Then repair cannot make the owners equal, and only an agreed step can.
+    """
     return not has_linearizable_flag(merged) and decode(merged).accepted < decode(theirs).accepted
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the ordinary states that the merge of a linearizable key has left out (V10).
+    """Yields the ordinary states of `inputs` that `merged` has left out because the key is linearizable (V10).
 
-    That a register has seen a state proves nothing, because what it has accepted need not last.
+    Such a state counts as left out even if a register's accepted state has seen it, because the accepted state need not last.
     """
     kept = ordinary_state(merged)
     for each in inputs:
@@ -135,9 +156,11 @@ def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) -> bytes:
-    """Returns the record for an owner that has lost its own, from the merge of the others' records.
+    """Returns the record that an owner should store after it has lost its own. `merged` is the merge of the other owners'
+    records, `inputs`.
 
-    A tentative state would count as this owner's vote. So it is left out if too many of the `owners` cannot accept it.
+    A state that was accepted without a prepare would count as this owner's vote. So that state is left out if too many of the
+    `owners` cannot accept it.
     """
     fast = decode(merged)
     if not is_fast(fast.accepted):
@@ -152,9 +175,10 @@ def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) ->
 
 
 def lasting(copies: Collection[bytes], votes: Sequence[bytes], owners: int) -> bytes | None:
-    """Returns the copy whose state a client may have seen, or None if no linearizable operation has taken effect.
+    """Returns the newest of `copies` whose accepted state a client may have seen, or None if no linearizable operation has
+    taken effect.
 
-    `votes` are the records of a majority of the `owners`, with b"" for an owner that has none.
+    `votes` are the records of a majority of the `owners`, with b"" for an owner that has no record.
     """
     ballots = [decode(each).accepted for each in votes]
 

@@ -55,8 +55,8 @@ from ringwise.core.hybrid_clock import stamp_above
 _COUNTER_END = COUNTER_MAX.to_bytes(4, "big")
 _LONE = bytes((PLAIN, 1))  # begins the body of a plain record whose vector has only its own dot
 _FIRST = b"\0\0\0\1"
-_pack_lone = struct.Struct(">BBQ16sI").pack  # the head of such a record
-_pack_first = struct.Struct(">BBQ10s6sI").pack  # the same, for the first dot of a key epoch
+_pack_lone = struct.Struct(">BBQ16sI").pack  # packs such a body up to its value
+_pack_first = struct.Struct(">BBQ10s6sI").pack  # as `_pack_lone`, with the key epoch as a field of its own
 _unpack_lone = struct.Struct(">Q16sI").unpack_from
 _actor_of = attrgetter("actor")
 
@@ -73,10 +73,10 @@ class DotSource:
         self.retired = bytearray()  # a bit for each key epoch that was in a dropped record
 
     def retire(self, record: bytes) -> None:
-        """Stops the use of this node's actors in a record that it drops.
+        """Makes sure that this node never again writes as one of its actors in `record`, which the node is dropping.
 
-        A client may later return an old context with a smaller counter of such an actor. If the node counted on from there, it
-        would issue a dot twice (V2).
+        A client may later return an old context with a smaller counter of such an actor. If the node counted on from there,
+        it would issue a dot twice (V2).
         """
         if type(record) is bytes and self.prefix not in record:  # as in most records
             return
@@ -92,11 +92,15 @@ class DotSource:
 
     @property
     def next_actor(self) -> bytes:
-        """Returns a bound: in this incarnation, all actors so far are smaller, and no later one is."""
+        """Returns the next new actor, without using it. All earlier actors of this incarnation are smaller, and no later
+        actor is.
+        """
         return self.prefix + self.next_epoch.to_bytes(6)
 
     def single_use_actor(self) -> bytes:
-        """One whose dots the caller numbers, without a record. No write goes on with it."""
+        """Returns a new actor whose dots the caller numbers by itself. The actor is retired at once, so no later write uses
+        it.
+        """
         self._retire(self.next_epoch)
         return self._new_actor()
 
@@ -105,14 +109,21 @@ class DotSource:
         return epoch >> 3 < len(self.retired) and bool(self.retired[epoch >> 3] >> (epoch & 7) & 1)
 
     def renew(self, incarnation: bytes) -> None:
-        """Begins another incarnation. A record was lost, so nothing proves which dots of this one were issued (V2)."""
+        """Switches to a new incarnation, so that all further dots have new actors.
+
+        The node does so when it has lost records, because it can then no longer tell which dots it has issued (V2).
+        """
         assert len(incarnation) == 4
         self.prefix = self.prefix[:6] + incarnation
         self.next_epoch = 1
         self.retired.clear()
 
     def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
-        """The record after a plain value has replaced everything in `old`."""
+        """Returns the record after a plain `SET` of `value`, which gets a new dot and replaces all versions in the record
+        `old`.
+
+        The new version gets `stamp`, or a greater stamp if that is needed to exceed the stamps in `old`.
+        """
         # hot path
         if len(value) >= LONG_BYTES:
             old = records.without_long_values(old) if len(old) >= LONG_BYTES else old
@@ -194,7 +205,10 @@ class DotSource:
         return xxh3_64_digest(body) + body
 
     def write(self, old: bytes, write: Write, stamp: int) -> bytes:
-        """The record after a write of one version, which replaces the versions that `write.context` has seen (None: all)."""
+        """Returns the record `old` after a write of one new version.
+
+        The version replaces the versions that `write.context` has seen, or all versions if the context is None.
+        """
         if write.tombstone and write.context is None and not write.derived:
             return self.replace_one(
                 old, write.content_type, write.value, None, stamp, write.flags, write.expiry_ms, True
@@ -217,7 +231,12 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """`replace` by one tombstone, contribution or expiry. Mostly, the record is no collection."""
+        """Returns the record `old` with one new version in place of the versions `replaced`, or of all versions if that is
+        None.
+
+        `role` is the content type of the new version, which is a tombstone, a contribution to a counter or an expiry. This
+        gives the same result as `replace`, and is quicker for a record that is no collection.
+        """
         # hot path
         if not old and stamp:
             actor = self._new_actor()
@@ -262,7 +281,11 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """`write_each` in the place of some versions of the record, or of all. It has seen their dots already."""
+        """Returns the record `old` with new versions in place of the versions `replaced`, or of all versions if that is None.
+
+        `new` has the content type and the value of each new version. The versions `replaced` must come from `old`. So this
+        gives the same result as `write_each`, without building a context.
+        """
         # hot path
         if (indexed := as_indexed(old)) is not None:
             return self._replace_rows(indexed, new, replaced, stamp, flags, expiry_ms, tombstone)
@@ -311,6 +334,9 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
+        """Returns a large collection with the versions `new` in place of the versions `replaced`, or of all versions if that
+        is None.
+        """
         # hot path
         for each in replaced or ():
             if type(each) is Bulk:
@@ -338,7 +364,11 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """`replace`, where some of the replaced versions stand for many (ended_members.py, replaced_types.py)."""
+        """Returns a large collection with the versions `new` in place of `replaced`, which includes `Bulk` placeholders.
+
+        Each placeholder stands for many members, which are removed together (ended_members.py). Very many members of a
+        replaced type are only hidden, and removed later (replaced_types.py).
+        """
         bulks = [each for each in replaced if type(each) is Bulk]
         single = [each for each in replaced if type(each) is not Bulk]
         kept = hidden if are_left_to_purge(old, hidden := types_in(bulks)) else set()
@@ -361,7 +391,12 @@ class DotSource:
         tombstone: bool = False,
         derived: bool = False,
     ) -> bytes:
-        """The record after a write of several versions, (content type, value), with one stamp, and a dot for each."""
+        """Returns the record `old` after a write of several versions, which share one stamp and get a new dot each.
+
+        `new` has the content type and the value of each version. They replace the versions that `context` has seen, or all
+        versions if it is None. Their stamp exceeds all stamps of the record. With `derived`, it only has to exceed the stamp
+        of the context.
+        """
         state = as_indexed(old) or records.unpack(old)
         if old or context:
             stamp = stamp_above(max(context.stamp if context else 0, 0 if derived else versions.max_stamp(old)), stamp)
@@ -373,7 +408,7 @@ class DotSource:
         ]
         if isinstance(state, Record):
             kept = versions.unseen(state.siblings, client) if context is not None else []
-        elif isinstance(context, Covered):  # without a look at the other members (V4)
+        elif isinstance(context, Covered):  # This need not read the other members (V4).
             return collection_changes.after_write(state, siblings, context, versions.merge_states)
         elif context is not None:
             return collection_merge.after_write_with(state, siblings, client, versions.merge_states)
@@ -384,7 +419,9 @@ class DotSource:
         return indexed_collection.encode(Record(*dots.lists(), kept + siblings, state.world, state.partial), missing)
 
     def last_actor(self, record: bytes) -> bytes:
-        """The actor of the next dot of this key; b"" if that will be a new one."""
+        """Returns the actor under which this node will make its next write of the record, or b"" if that write needs a new
+        actor.
+        """
         if type(record) is IndexedCollection and not record.progress.cloud:
             return self._last_dot(record.progress.vector.items())[0]
         state = (record and record[FORM_AT] >= ROWS and as_indexed(record)) or records.unpack(record)
@@ -393,7 +430,11 @@ class DotSource:
         return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]
 
     def _last_dot(self, counters: Iterable[Dot]) -> Dot:
-        """Of the last counters of some actors, that of the greatest one that this node may go on with; or (b"", 0)."""
+        """Returns the dot from which this node can count on, or (b"", 0) if there is none.
+
+        `counters` has the last dot of each actor. The result is the greatest of these whose actor belongs to this
+        incarnation, is not retired, and has counters left.
+        """
         found = b"", 0
         for dot in counters:
             is_own = dot[0].startswith(self.prefix) and dot[1] < COUNTER_MAX
@@ -402,7 +443,12 @@ class DotSource:
         return found
 
     def _next_dot(self, record: DotSet, client: DotSet) -> Dot:
-        """The dot after the last one of this incarnation that the record shows, or the first one of a new key epoch (V2)."""
+        """Returns the dot for this node's next write of a record: the successor of its last dot there, or the first dot of a
+        new actor.
+
+        It takes a new actor if the record has no usable dot of this node, or if the client has seen a later dot than the
+        record (V2).
+        """
         own = record.last_counters(self.prefix)
         intact = not (client.vector or client.cloud) or all(
             counter <= own.get(actor, 0) for actor, counter in client.last_counters(self.prefix).items()
@@ -416,7 +462,7 @@ class DotSource:
         return actor, 1
 
     def _next_dots(self, record: DotSet, client: DotSet, count: int) -> list[Dot]:
-        """The next dots in ascending order, which are also added to `record`."""
+        """Returns `count` new dots in ascending order, and adds them to `record`."""
         dots: list[Dot] = []
         while len(dots) < count:
             actor, first = self._next_dot(record, client)

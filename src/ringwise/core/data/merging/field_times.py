@@ -25,7 +25,7 @@ class Expired(Enum):
 
 
 class Expiries(NamedTuple):
-    """Those of a record on both sides of some time."""
+    """Describes the last expiry of a record before some time, and the next expiry after that time."""
 
     last_ms: int = 0  # 0: none has passed
     what: Expired = Expired.KEY
@@ -33,7 +33,11 @@ class Expiries(NamedTuple):
 
 
 def expiries_around(record: bytes, wall_ms: int) -> Expiries:
-    """Raises PageUnreadable."""
+    """Returns when the key or one of its hash fields last expired up to `wall_ms`, what expired then, and when the next
+    expiry is.
+
+    Raises PageUnreadable if a page of the hash cannot be read.
+    """
     life = lifetime(record)
     ends_ms = life.ends_ms
     state = versions.expiring_hash(record) if life.fields_ms < NEVER else None
@@ -47,7 +51,10 @@ def expiries_around(record: bytes, wall_ms: int) -> Expiries:
 
 
 def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
-    """In doubt, it does."""
+    """Returns whether a field of the record's hash expires after `after_ms`, and no later than `until_ms`.
+
+    It also returns True if a page cannot be read.
+    """
     state = versions.expiring_hash(record)
     try:
         return state is not None and state.count_expired(until_ms) > state.count_expired(after_ms)
@@ -56,7 +63,11 @@ def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
 
 
 def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Whether a change that has begun at one time keeps a field that has expired since. It pauses if these are many (B6)."""
+    """Returns whether a change from `before` to `after` would bring back a hash field that has expired while the change was
+    under way.
+
+    The change began at `then_ms`. The fiber pauses if many fields have expired between then and `now_ms` (B6).
+    """
     state = versions.expiring_hash(before)
     if state is None or state.expiries is None:
         return False
@@ -70,13 +81,19 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
 
 
 def needs_agreement(state: bytes, certain_ms: int) -> bool:
-    """Whether a field has expired by this time, and not by the agreed one."""
+    """Returns whether a field of a linearizable hash has expired by `certain_ms`, but after the time that the owners last
+    agreed on.
+    """
     expiring = versions.expiring_hash(state)
     return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)
 
 
 def with_agreed_time(state: bytes, certain_ms: int, dots: DotSource) -> bytes:
-    """One member tombstone has the time, however many fields expire. It is no write of a client, so its stamp is just above
-    the others."""
+    """Returns a linearizable hash with `certain_ms` noted as its agreed time, so that all fields that expire by then are
+    gone.
+
+    One member tombstone holds the time, however many fields expire. This is no write of a client, so its stamp is just above
+    the other stamps.
+    """
     tombstones = [each for each in versions.living_versions(state) if each.content_type == MEMBER_TOMBSTONE]
     return dots.replace(state, [(MEMBER_TOMBSTONE, tombstone_value(tombstones, agreed_ms=certain_ms))], tombstones, 0)

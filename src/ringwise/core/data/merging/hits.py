@@ -1,4 +1,4 @@
-"""Whether a read has found its key, for statistics and key events."""
+"""Tells whether a read has found its key, for statistics and key events."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 
 
 def is_hit(record: bytes, reply: object, of_absent_keys: Container[object], wall_ms: int) -> bool:
-    """To find out whether a collection has a member would cost as much as the command, so mostly the reply tells."""
+    """Returns whether the key that a read command has answered with `reply` exists.
+
+    `of_absent_keys` has the replies that a command may give for an absent key. Any other reply proves that a collection
+    exists, which saves a check that would cost as much as the command.
+    """
     # hot path
     if record and (record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in of_absent_keys)):
         return True

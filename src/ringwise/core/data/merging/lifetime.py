@@ -1,6 +1,6 @@
 """When the key of a record ends, and when tombstone collection has to look at it (V7, V8).
 
-Both follow from the record alone, without a clock. So a store can count its keys and index their deaths as it writes them.
+Both follow from the record alone, without a clock. So a store can count its keys and index their expiries as it writes them.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from ringwise.core.hybrid_clock import wall_of
 
 NEVER = 1 << 64  # behind every expiry
 LINGER_MS = 10_000
-COLD_PAGES_MAX = 10  # that the event loop reads one by one
-ROWS_AT_ONCE = 2_000  # that the event loop may look at
+COLD_PAGES_MAX = 10  # The event loop reads at most so many pages from the disk, one by one.
+ROWS_AT_ONCE = 2_000  # The event loop examines at most so many members at once.
 
 _COUNTER_ROLES = frozenset(["", CONTRIBUTION, EXPIRY])
 _new = tuple.__new__  # the constructor of a named tuple is a function in Python
 
 
 class Lifetime(NamedTuple):
-    """Times are wall milliseconds."""
+    """Says when a key ends, and when its record can be collected. All times are wall-clock milliseconds."""
 
     ends_ms: int  # from then on the key is absent. 0: it is deleted
     due_ms: int  # nothing of the record can be collected before
@@ -46,7 +46,9 @@ class Lifetime(NamedTuple):
 
     @property
     def look_ms(self) -> int:
-        """When collection has to look at the record first: to remove it, or to take its key out of the counts."""
+        """Returns when tombstone collection must first examine the record: to remove it, or to take its expired key out of
+        the counts.
+        """
         return min(self.ends_ms, self.due_ms) if self.lingers else self.due_ms
 
 
@@ -55,7 +57,10 @@ NO_RECORD = Lifetime(0, NEVER)
 
 
 def lifetime(record: bytes) -> Lifetime:
-    """Takes a few microseconds, also for a large collection unless it has members of several lifetimes."""
+    """Returns when the key of a record ends, and when tombstone collection may remove the record or some of its members.
+
+    This takes a few microseconds, even for a large collection, unless its members have several lifetimes.
+    """
     if not record:
         return NO_RECORD
     form = record[FORM_AT]
@@ -105,7 +110,10 @@ def lifetime(record: bytes) -> Lifetime:
 
 
 def quick_lifetime(record: bytes) -> Lifetime | None:
-    """For the event loop. None if it takes all pages of a large collection, until a worker has called `lifetime`."""
+    """Returns the lifetime of a record if the event loop can find it quickly.
+
+    Returns None if that would read all pages of a large collection. A worker then has to call `lifetime`.
+    """
     if (
         type(record) is not IndexedCollection
         or not (record.others or record.bodies)
@@ -126,11 +134,12 @@ def quick_lifetime(record: bytes) -> Lifetime | None:
 
 
 def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:
+    """Returns the lifetime adjusted for a hash whose first field expires at `first_ms`. Collection is due by then."""
     return life._replace(due_ms=min(life.due_ms, first_ms), fields_ms=first_ms)
 
 
 def _has_members(indexed: IndexedCollection) -> bool:
-    """Before any expiry."""
+    """Returns whether the collection has any member, if no expiry is taken into account."""
     # hot path
     if indexed.others and (maps.Fields if indexed.kind else Members).of_rows(indexed, 0) is None:
         return bool(_by_trial(indexed).ends_ms)
@@ -138,7 +147,11 @@ def _has_members(indexed: IndexedCollection) -> bool:
 
 
 def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
-    """None if it has several values, of which an older one may outlive it."""
+    """Returns the lifetime of a counter or string with these versions.
+
+    Returns None if the key shows no value at any time, or if it has several values, because an older value may outlive the
+    newest.
+    """
     if [each.content_type for each in siblings].count("") > 1:
         return None
     for ms in (NEVER, *sorted({each.expiry_ms for each in siblings} - {0}, reverse=True)):
@@ -149,7 +162,12 @@ def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
 
 
 def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
-    """None unless it shows at once that it has members: they are later than any DEL, and no removal meets a later change."""
+    """Returns the lifetime of a small collection, or None if that needs a closer examination. `roles` are the content types
+    of its versions.
+
+    The quick answer needs evidence that the collection has members: all versions are later than any DEL, and no field has
+    both a removal and another version.
+    """
     entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
     tombstones = (
         [each for each in siblings if each.content_type == MEMBER_TOMBSTONE] if MEMBER_TOMBSTONE in roles else []
@@ -176,7 +194,10 @@ def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifeti
 
 
 def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
-    """For a collection that has members, and no stamp above this one. None if some of them outlive the first expiry."""
+    """Returns the lifetime of a collection that has members, or None if some members outlive its first expiry.
+
+    `others` includes the expiries of the key. `stamp` is the greatest stamp in the collection.
+    """
     first = None
     for each in others:
         if each.expiry_ms and (first is None or each.expiry_ms < first.expiry_ms) and not is_overruled(each, others):
@@ -187,7 +208,7 @@ def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
 
 
 def _by_trial(record: bytes) -> Lifetime:
-    """For any record. What it shows changes only at its expiries, so it is asked about these times."""
+    """Returns the lifetime of any record in the slow, general way. A record with an unreadable page counts as living for ever."""
     try:
         return _at_expiries(record)
     except PageUnreadable:  # S4: as a damaged record, it counts as a key. The store makes the summary of its slot anew
@@ -195,6 +216,9 @@ def _by_trial(record: bytes) -> Lifetime:
 
 
 def _at_expiries(record: bytes) -> Lifetime:
+    """Returns the lifetime of a record by testing what it shows at each of its expiries, which are the only times when that
+    changes.
+    """
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
     expiring = versions.expiring_hash(record)
     living = versions.living_versions(record)

@@ -38,7 +38,10 @@ _REGISTER = bytes([REGISTER])
 
 
 def is_linearizable(record: bytes) -> bool:
-    """Of any state or excerpt; False for a change or a stub."""
+    """Returns whether a state or an excerpt belongs to a linearizable key: it has the linearizable flag, or is a register.
+
+    Returns False for a delta, a patch or a stub.
+    """
     # hot path
     if not record:
         return False
@@ -71,15 +74,22 @@ def needs_conversion(record: bytes) -> bool:
 
 
 def is_set_aside(record: bytes) -> bool:
-    """Whether it is an ordinary state that does not merge with a flagged one, and becomes a late write (local/late_writes.py).
-    A large collection does merge: it is never copied, and only its changes travel."""
+    """Returns whether the record is an ordinary state that would be kept out of a merge with a linearizable record.
+
+    Such a state becomes a late write (local/late_writes.py). A large collection does merge, because it is never copied, and
+    only its changes travel.
+    """
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False
     return as_indexed(record) is None
 
 
 def refuses(record: bytes, write: bytes) -> bool:
-    """Whether an owner with this record must not merge a state or a change into it."""
+    """Returns whether an owner must refuse to merge `write` into its `record`, because the record is linearizable and the
+    write is not.
+
+    A flagged record still takes changes and large collections. A register refuses them, too.
+    """
     if not is_linearizable(record) or is_linearizable(write):
         return False
     return record[FORM_AT] == REGISTER or not write or is_set_aside(write)

@@ -49,7 +49,10 @@ CollectionChunk: TypeAlias = Callable[[bytes], bytes]  # gets the result so far,
 
 
 def is_behind(mirror: bytes, local: bytes) -> bool:
-    """Whether the record has all changes of the mirror, and more. That needs no member of either."""
+    """Returns whether `mirror`, the copy of another owner's collection, is strictly older than this node's record `local`.
+
+    That means that `local` has all changes of the mirror, and more. No member is read.
+    """
     if not isinstance(mirror, IndexedCollection) or needs_conversion(local) or versions.is_partial(local):
         return False
     mine = local.progress if isinstance(local, IndexedCollection) else Progress.of(versions.seen_dots(local))
@@ -57,14 +60,21 @@ def is_behind(mirror: bytes, local: bytes) -> bool:
 
 
 def may_be_long(local: bytes, record: bytes) -> bool:
-    """Whether a record that has come whole may end many members of a collection, and leave many. That reads no page."""
+    """Returns whether merging `record` into the collection `local` may remove many members and leave many others.
+
+    Such a merge has to run in chunks. This check reads no page.
+    """
     if type(local) is not IndexedCollection or not _may_end_members(record, local):
         return False
     return may_have_two_large_sides(local, Seen.by(versions.seen_dots(record)))
 
 
 def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
-    """V10: not if only one of them is linearizable, because their merge may set the other one aside."""
+    """Returns whether a merge with `record` may remove members of the large collection `state`, because `record` has changes
+    that `state` lacks.
+
+    Returns False if only one of the two is linearizable, because their merge may then set the other aside (V10).
+    """
     if not (is_worth_ranges(state) and is_state(record)) or has_linearizable_flag(record) != has_linearizable_flag(
         state
     ):
@@ -74,7 +84,11 @@ def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
 
 
 def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
-    """Those that make the join of the mirror; None if the record does not remember them."""
+    """Returns the deltas of this node's record `local` that `mirror` lacks. Applying them to the mirror gives the merge of
+    both.
+
+    Returns None if `local` does not remember all these deltas.
+    """
     if not local or deltas.is_delta(local):
         return [local] if local else []
     if not (isinstance(mirror, IndexedCollection) and isinstance(local, IndexedCollection)):
@@ -89,7 +103,11 @@ def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
 
 
 def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Both the iterator and its chunks read pages."""
+    """Yields the chunks of work that merge this node's record `local` into `mirror`, the copy of another owner's record.
+
+    Each chunk is a function from the result so far to the next result, starting with the mirror. Both the iterator and the
+    chunks read pages.
+    """
     if (missed := missed_deltas(mirror, local)) is not None:
         for at in range(0, len(missed), CHUNK_DELTAS):
             yield partial(after_deltas, missed[at : at + CHUNK_DELTAS])
@@ -103,19 +121,25 @@ def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
 
 
 def _are_alike(one: IndexedCollection, other: IndexedCollection) -> bool:
-    """Whether to compare their pages. A small state shares too few with a large one."""
+    """Returns whether two collections are similar enough to be merged by comparing their pages.
+
+    A small collection shares too few pages with a large collection.
+    """
     if share_a_type(one, other):
         return is_worth_ranges(one) == is_worth_ranges(other)
     return _outlives(one, other) and _outlives(other, one)
 
 
 def _outlives(state: IndexedCollection, other: IndexedCollection) -> bool:
-    """Whether a state is large, and the other one has not ended nearly all of its members."""
+    """Returns whether `state` is large, and a merge with `other` would not remove nearly all of its members."""
     seen = Seen.by(other)
     return is_worth_ranges(state) and (large_sides(state, seen) is not None or not sift(state, seen).are_left)
 
 
 def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
+    """Yields chunks that merge two unlike records. If one record has replaced many members of the other, the first chunks
+    remove those members.
+    """
     for state, other in (mirror, local), (local, mirror):
         if type(state) is not IndexedCollection or not _may_end_members(other, state):
             continue
@@ -127,9 +151,11 @@ def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]
 
 
 def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[CollectionChunk]:
-    """Yields nothing if there is no need. The purge has a dot of its own, so other owners see that they lack it.
+    """Yields the chunks of work that remove a collection's deleted or expired members, or the members of a hidden type.
 
-    `wall_ms` is 0 unless the state has the changes of all owners. Then only what a DEL has ended goes.
+    It yields nothing if no purge is needed. The purge gets a dot of `actor`, so other owners see that they lack it. The
+    caller passes 0 for `wall_ms` unless the state has the changes of all owners. With 0, only members that a DEL has ended
+    are removed.
     """
     ended = Ended.at(state, wall_ms)
     head = StateHead.of(state)
@@ -153,7 +179,7 @@ def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Ite
 
 
 def _hides(state: IndexedCollection, roles: Container[str], wall_ms: int) -> bool:
-    """Whether it shows none of these types."""
+    """Returns whether the key shows none of the content types `roles` at this time."""
     shown = versions.visible_version(state, wall_ms)
     return shown is None or shown.content_type not in roles
 
@@ -167,7 +193,9 @@ def _as_purged(ended: Ended, result: bytes) -> bytes:
 def _chunks_without(
     state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides
 ) -> Iterator[CollectionChunk]:
-    """The chunks remove the members that are gone. If fewer members are left, they copy those into new trees instead."""
+    """Yields chunks that remove the members for which `is_gone` is true. If fewer members stay than go, the chunks copy those
+    that stay into new trees instead.
+    """
     head = StateHead.of(state)
     if sides.fewer_are_left:
         left = filterfalse(is_gone, all_versions(state))
@@ -188,7 +216,11 @@ def _is_replaced(seen: Seen, kept: Container[Dot], version: Sibling) -> bool:
 
 
 def _dots_to_keep(record: bytes) -> Container[Dot]:
-    """Those of its living versions that may be members in a state which is not alike."""
+    """Returns the dots of the record's living versions that an unlike collection may also have as members, and must not lose
+    in a merge.
+
+    The members of a large record are left out.
+    """
     if (indexed := as_indexed(record)) is None:
         return records.dots_in(versions.living_versions(records.head_of(record)))
     return records.dots_in(indexed.others if is_worth_ranges(record) else list(indexed.versions()))
@@ -211,7 +243,11 @@ def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
 def _joined(
     mirror: IndexedCollection, local: IndexedCollection, both: Sequence[list[Sibling]], is_last: bool, result: bytes
 ) -> bytes:
-    """`both`: the versions of the mirror and of the record that this chunk joins."""
+    """Merges some versions of the mirror and of the local record, and returns `result` with the differences applied.
+
+    `both` has the mirror's versions and the local record's versions for this chunk. The last chunk also merges the two
+    contexts.
+    """
     joined = versions.merge_states(mirror.with_siblings(both[0]), local.with_siblings(both[1]))
     before = set(both[0])
     head = StateHead.of(mirror)

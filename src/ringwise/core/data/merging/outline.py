@@ -34,7 +34,10 @@ _decode = msgpack.Decoder(_Outline).decode
 
 
 def outline(record: bytes, wall_ms: int) -> bytes:
-    """Any record but a large collection is returned as it is. Raises PageUnreadable."""
+    """Returns the outline of a large collection: a small record that shows its existence, type and expiry, but no members.
+
+    Any other record is returned unchanged. Raises PageUnreadable if a page cannot be read.
+    """
     if type(record) is not IndexedCollection or record.encoded_size <= collection_sync.SENT_WHOLE_MAX:
         return record
     siblings = list(record.others)
@@ -44,7 +47,10 @@ def outline(record: bytes, wall_ms: int) -> bytes:
 
 
 def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: int) -> list[Sibling]:
-    """The versions that stand for the members of one type."""
+    """Returns the versions that stand in an outline for all members of `body`, which is one type of the collection.
+
+    These are one placeholder member, and its expiry if all fields expire. The list is empty if the type has no members.
+    """
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
     at_ms = 0 if has_expired else wall_ms
@@ -72,5 +78,7 @@ def is_outline(record: bytes) -> bool:
 
 
 def whole_size_of(record: bytes) -> int:
-    """As `size_of`, but for an outline that of its collection."""
+    """Returns about how many bytes the record takes when it is sent. For an outline, it returns the size of the whole
+    collection.
+    """
     return _decode(record[COUNT_AT:]).size if is_outline(record) else records.size_of(record)

@@ -75,7 +75,7 @@ class Change(NamedTuple):
 
 
 def decode(record: bytes) -> Register:
-    """Returns the register in a record. The record of an ordinary key is a register that nobody has asked yet."""
+    """Returns the ballots and the state in a register. An ordinary record is returned as a register without ballots."""
     if not needs_conversion(record):
         return Register(NO_BALLOT, NO_BALLOT, record)
     state = records.state_of(record)
@@ -110,10 +110,11 @@ def votes_needed(owners: int) -> int:
 
 
 def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], bytes], is_copy: bool) -> bytes:
-    """Returns the record with the state that was accepted last. If none was accepted, it merges the ordinary states.
+    """Merges two records of which at least one is a register, and neither has the linearizable flag.
 
-    Neither record has the linearizable flag. `is_copy`: the local one is that of a new owner, and the other one that of an
-    earlier owner.
+    If neither has accepted a state, their ordinary states are merged by `merge_ordinary`. Otherwise the state with the
+    greater ballot wins, unless `_newer` forbids that. `is_copy` means that `local` belongs to a new owner, which copies
+    `other` from an earlier owner, and always takes the later state.
     """
     mine = decode(local)
     theirs = decode(other)
@@ -125,21 +126,23 @@ def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], b
 
 
 def _taken_over(local: Register, other: Register) -> Register:
-    """Returns what a new owner has after it has copied the register of an earlier one.
+    """Returns the register of a new owner after it has copied `other` from an earlier owner: the later state, with the
+    greater promise.
 
-    It takes the place of an owner that may have accepted this state. So it needs the state, even if it has promised a greater
-    ballot already: nobody has counted that promise alone.
+    The new owner replaces an owner that may have accepted this state. So it needs the state even if it has already promised a
+    greater ballot. That is safe, because nobody has counted that promise alone.
     """
     newest = max(local, other, key=lambda each: each.accepted)
     return newest._replace(promised=max(local.promised, other.promised))
 
 
 def _newer(local: Register, other: Register) -> Register:
-    """Returns what an owner has after a repair brought it the register of another owner.
+    """Returns the register that an owner keeps when a repair brings it `other`. It takes a state that was accepted later,
+    with two exceptions.
 
-    An owner that has promised a greater ballot keeps its state: the proposer of that ballot goes on from what the owner told it.
-    A fast state need not last, and this owner may have acknowledged an ordinary write that it was not made from. So only a step
-    decides about it (`LinearizableKeys.settle`).
+    An owner that has promised a greater ballot keeps its own state, because the proposer of that ballot relies on what the
+    owner has told it. And a state with a fast ballot is not taken: it need not last, and this owner may have acknowledged an
+    ordinary write that the state lacks. Only a step decides about such a state (`LinearizableKeys.settle`).
     """
     if other.accepted <= local.accepted or other.accepted < local.promised or is_fast(other.accepted):
         return local

@@ -28,7 +28,7 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp
 
 
 class DeadState(Struct, frozen=True):
-    """Keeps what the remainder of a record is made of, in little memory."""
+    """Keeps, in little memory, what is needed to make the remainder of an expired record: the record without its values (V12)."""
 
     state: Record  # Its values are empty, and it has only the versions of members that stay.
     first_stamp: int  # No version of the record has a smaller one.
@@ -37,7 +37,11 @@ class DeadState(Struct, frozen=True):
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> DeadState:
-        """The record has to be dead at this time. No page of a large collection is read."""
+        """Returns the dots, stamps and expiries of a record, without its values. The record must be deleted or expired at
+        `wall_ms`.
+
+        No page of a large collection is read.
+        """
         large = as_indexed(record)
         state = large.with_siblings(list(large.others)) if large else records.unpack(records.head_of(record))
         stamps = [each.stamp for each in state.siblings] + ([large.totals.oldest_stamp] if large else [])
@@ -56,15 +60,21 @@ class DeadState(Struct, frozen=True):
         return cls(structs.replace(state, siblings=kept), min(stamps, default=0), last_stamp, loses_members)
 
     def has_remainder(self, wall_ms: int) -> bool:
-        """Returns whether the record has anything to lose. A member can go only if an expiry has ended it, because only that
-        also ends the older ones that it hides."""
+        """Returns whether the record has values or members that its remainder could drop.
+
+        A member can be dropped only if an expiry has ended it, because only an expiry also ends the older versions that the
+        member hides.
+        """
         content = list(filter(_is_content, self.state.siblings))
         if any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):
             return self.last_stamp < expired_stamp(self.state.siblings, wall_ms)
         return self.loses_members or bool(content)
 
     def remainder(self, dots: DotSource) -> bytes:
-        """Returns the record that takes the place of the expired one. The caller has to store it (V2)."""
+        """Returns the small record that replaces the expired record, with tombstones in place of its values and members.
+
+        The tombstones get new dots, so the caller must store the result before it writes the key again (V2).
+        """
         siblings = self.state.siblings
         content = list(filter(_is_content, siblings))
         values = list(filter(is_value, content))
@@ -86,7 +96,9 @@ def _is_content(version: Sibling) -> bool:
 
 
 def _without_expired_entries(rows: list[Sibling], wall_ms: int) -> list[Sibling]:
-    """Drops the values of the fields of a hash that their own expiry has ended. Counters are small, and stay."""
+    """Returns the versions of a hash without the values of its expired fields. Fields that were incremented are small, and
+    stay.
+    """
     fields = Fields(HASH, rows, wall_ms)
     ended = (each for each in map(fields.of, fields.by_name) if not (each.exists or each.was_added_to))
     gone = {each.dot for field in ended for each in field.versions if each.content_type == HASH.entry}

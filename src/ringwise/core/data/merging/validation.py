@@ -43,7 +43,7 @@ _NO_COUNTER = bytes(OTHERS_AT - COUNTER_AT)
 def check_record(record: bytes) -> int:
     """Returns the greatest stamp in a record, those of ballots included. Raises RecordDamaged if no node would store it."""
     if record[_FORM_AND_COUNT] == _OF_ONE_ACTOR and len(record) >= OTHERS_AT and record[_COUNTER] != _NO_COUNTER:
-        # Most records are such, and any other bytes of theirs are valid (bench/restore.py).
+        # Most records are plain with one actor. In their other fields, any bytes are valid (bench/restore.py).
         if xxh3_64_digest(record[FORM_AT:]) != record[CHECKSUM]:
             raise RecordDamaged("its checksum does not match")
         return int.from_bytes(record[STAMP_AT:DOT_AT])
@@ -57,17 +57,19 @@ def check_record(record: bytes) -> int:
 
 
 def is_state(record: bytes) -> bool:
-    """Whether it is all of an ordinary key, and no change, part or stub."""
+    """Returns whether the record is the whole state of a key, rather than a delta, a patch, an excerpt, a stub or a register."""
     return record[FORM_AT:COUNT_AT] in _STATES
 
 
 def is_state_or_delta(record: bytes) -> bool:
-    """Returns whether the record has versions of its own, which a patch and a stub have not."""
+    """Returns whether the record is a whole state or a delta. These carry versions, unlike a patch or a stub."""
     return record[FORM_AT:COUNT_AT] in _STATES_AND_DELTA
 
 
 def fits_collection(record: bytes) -> bool:
-    """Returns whether a checked record without members has a form that the head of a large collection can have."""
+    """Returns whether a checked record without members can serve as the head of a large collection, to which members are
+    added.
+    """
     if needs_conversion(record):
         return not conversion.hides_ordinary_state(record)
     return records.encode(records.unpack(record)) == record
@@ -80,7 +82,7 @@ def _check_state(record: bytes, forms: set[bytes]) -> None:
 
 
 def check_versions(siblings: Iterable[Sibling]) -> None:
-    """Raises RecordDamaged if no node would write one of them."""
+    """Checks that the value of each version fits its content type. Raises RecordDamaged if no node would write such a version."""
     try:
         is_valid = all(map(_is_valid, siblings))
     except (NotANumber, struct.error) as error:
@@ -90,7 +92,10 @@ def check_versions(siblings: Iterable[Sibling]) -> None:
 
 
 def _is_valid(version: Sibling) -> bool:
-    """Raises NotANumber and struct.error."""
+    """Returns whether the value of a version is well-formed for its content type.
+
+    Raises NotANumber or struct.error if the value lacks a number that it must have.
+    """
     role = version.content_type
     value = version.value
     if counter.is_value(version) or role in _WITH_ANY_VALUE:

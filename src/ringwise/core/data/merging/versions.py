@@ -115,7 +115,7 @@ class Write(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def repetition_of(version: Sibling, context: Context, derived: bool = False) -> Write:
-    """Writes a value or a tombstone again, under a new dot."""
+    """Returns a `Write` that writes the value or tombstone of `version` again, under a new dot and with this context."""
     head = version.value, version.content_type, version.flags, version.expiry_ms, version.tombstone
     return Write(*head, context, derived)
 
@@ -126,17 +126,21 @@ def seen_dots(record: bytes) -> DotSet:
 
 
 def has_seen_all(record: bytes, other: bytes) -> bool:
-    """Whether the record has seen every write that the other one has seen."""
+    """Returns whether `record` has seen every write that `other` has seen."""
     return Progress.of(seen_dots(record)).includes(Progress.of(seen_dots(other)))
 
 
 def unseen(siblings: list[Sibling], client: DotSet) -> list[Sibling]:
-    """The siblings that a write keeps: those that its client has not seen (V1)."""
+    """Returns the siblings whose dots are not in `client`. A write keeps these, because its client has not seen them (V1)."""
     return [sibling for sibling in siblings if not client.has(sibling.actor, sibling.counter)]
 
 
 def merge(a: bytes, b: bytes) -> bytes:
-    """The join of two records of a key."""
+    """Merges two records of a key, and returns the result. A version survives unless one record has seen it and no longer has
+    it.
+
+    If only one record is linearizable, the other may be left out instead (V10).
+    """
     # hot path
     if a == b or not b:
         return a
@@ -165,14 +169,21 @@ def merge(a: bytes, b: bytes) -> bytes:
 
 
 def copy_merge(local: bytes, other: bytes) -> bytes:
-    """The join of the record of a new owner and that of an earlier one (T4)."""
+    """Merges the record `other` of an earlier owner into the record `local` of a new owner, when a slot moves (T4).
+
+    This differs from `merge` only for registers: the new owner takes the later accepted state, whatever it has promised.
+    """
     if local and other and (needs_conversion(local) or needs_conversion(other)):
         return _merge_registers(local, other, is_copy=True)
     return merge(local, other)
 
 
 def _merge_registers(local: bytes, other: bytes, is_copy: bool = False) -> bytes:
-    """Returns the join of a register and any record. A flagged record has replaced the register (V10)."""
+    """Merges two records of which at least one is a register, the form of a linearizable key in release 0.4.0.
+
+    If the other record has the linearizable flag, it has replaced the register, and is returned (V10). `is_copy` means that a
+    new owner copies from an earlier owner.
+    """
     for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
         if each and each[FORM_AT] != EXCERPT and has_linearizable_flag(each):
             return each
@@ -180,7 +191,9 @@ def _merge_registers(local: bytes, other: bytes, is_copy: bool = False) -> bytes
 
 
 def with_linearizable_flag(record: bytes) -> bytes:
-    """The same state of a linearizable key (linearizable.py). That is a change, which only the owners together may make."""
+    """Returns the record with the linearizable flag added to its context. Only a step on which the owners agree may make this
+    change.
+    """
     if has_linearizable_flag(record):
         return record
     if (indexed := as_indexed(record)) is not None:
@@ -195,7 +208,9 @@ def with_linearizable_flag(record: bytes) -> bytes:
 
 
 def supersedes(a: bytes, b: bytes) -> bool:
-    """Whether plain record `a` has seen all dots of plain record `b`, and `b` has not seen the value of `a`."""
+    """Returns whether the plain record `a` replaces the plain record `b`: `a` has seen all dots of `b`, and `b` has not seen
+    the value of `a`.
+    """
     vector_b: dict[bytes, int] = dict(entries.iter_unpack(b[DOT_AT : DOT_AT + b[COUNT_AT] * ENTRY_BYTES]))
     seen = iter(entries.iter_unpack(a[DOT_AT : DOT_AT + a[COUNT_AT] * ENTRY_BYTES]))
     actor, counter = next(seen)
@@ -206,6 +221,7 @@ def supersedes(a: bytes, b: bytes) -> bool:
 
 
 def merge_states(a: Record, b: Record) -> Record:
+    """Merges two decoded records. The result has seen the dots of both, and keeps each version that neither has replaced."""
     dots_a = DotSet(a)
     dots_b = DotSet(b)
     alive = survivors(a, b, dots_b) | survivors(b, a, dots_a)
@@ -221,7 +237,7 @@ def merge_states(a: Record, b: Record) -> Record:
 
 
 def survivors(mine: Record, other: Record, other_dots: DotSet) -> set[Sibling]:
-    """The siblings in `mine` that the other state also has, or has not seen."""
+    """Returns the siblings of `mine` that survive a merge: those that `other` also has, or has not seen."""
     theirs = dots_in(other.siblings)
     return {
         sibling
@@ -231,12 +247,15 @@ def survivors(mine: Record, other: Record, other_dots: DotSet) -> set[Sibling]:
 
 
 def reply_for(record: bytes, question: bytes) -> bytes | None:
-    """The answer to a reader's question (`collection_sync.question`); None if the reader lacks nothing."""
+    """Returns what a reader lacks of the record, or None if it lacks nothing.
+
+    `question` describes the reader's own copy, and comes from `collection_sync.question`.
+    """
     return collection_sync.answer(record, question)
 
 
 def is_partial(record: bytes) -> bool:
-    """Whether the record has only what was written while its node was a fallback (V3)."""
+    """Returns whether the record is incomplete, because it has only the changes that its node got as a fallback node (V3)."""
     indexed = as_indexed(record)
     if indexed is not None:
         return bool(indexed.partial)
@@ -244,12 +263,12 @@ def is_partial(record: bytes) -> bool:
 
 
 def covers(record: bytes, other: bytes) -> bool:
-    """Whether a merge with the other record would change nothing."""
+    """Returns whether merging `other` into `record` would change nothing."""
     return merge(record, other)[:CHECKSUM_BYTES] == record[:CHECKSUM_BYTES]
 
 
 def value_of(record: bytes, wall_ms: int) -> bytes | None:
-    """The reply of `GET` (V6), or None if the key is absent. Raises WrongType."""
+    """Returns the value that `GET` shows (V6), or None if the key is absent. Raises WrongType if the key holds a collection."""
     # hot path
     if not record:
         return None
@@ -268,8 +287,12 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
 
 
 def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
-    """The newest version with its contributions (V9) and its expiry, or a collection without its members. None if the newest
-    version is deleted or has expired: then the key is absent, even if it has older versions (V6)."""
+    """Returns the version that a Redis client sees, or None if the key is absent.
+
+    That is the newest version, with its increments (V9) and its expiry applied. A collection is returned as one version
+    without members. If the newest version is a tombstone or has expired, the key is absent, even if it has older versions
+    (V6).
+    """
     if not record or record[FORM_AT] == PLAIN:
         return records.unpack(record).siblings[0] if record else None
     indexed = as_indexed(record)
@@ -284,7 +307,11 @@ def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
 
 
 def shows_anything(record: bytes, wall_ms: int) -> bool:
-    """Whether the key exists. Of several types, it need not find the newest one, which may take all their pages."""
+    """Returns whether the key exists at this time.
+
+    This is cheaper than `visible_version` for a key with several types, because finding the newest type may read all their
+    pages.
+    """
     if type(record) is IndexedCollection and record.bodies and _visible_collection(record, wall_ms) is not None:
         return True
     if record and record[FORM_AT] == records.ROWS and as_indexed(record) is None:
@@ -297,7 +324,10 @@ def shows_anything(record: bytes, wall_ms: int) -> bool:
 
 
 def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """A large collection as one version, without the dot, which nobody uses."""
+    """Returns one version that stands for a large collection, with its type, stamp and expiry, or None if it has no members.
+
+    The version has an empty dot, because no caller uses the dot.
+    """
     kind = indexed.kind
     try:
         if not (members_in(indexed, wall_ms) if kind is None else fields_in(kind, indexed, wall_ms)).exists():
@@ -310,7 +340,11 @@ def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | N
 
 
 def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """`_visible_of` for a large collection whose key has something else, too."""
+    """Returns the visible version of a key that has a large collection and also a value of another type, or None if the key
+    is absent.
+
+    The type that was written last is shown.
+    """
     own = _visible_collection(indexed, wall_ms)
     rival = _visible_of(list(indexed.others), wall_ms)
     for body in indexed.bodies[1:]:
@@ -324,7 +358,10 @@ def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | Non
 
 
 def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
-    """If two types were written at the same time, the one that was written last is shown (V9)."""
+    """Returns the version that a client sees among these siblings, or None if the key is absent.
+
+    If several types were written concurrently, the type that was written last is shown (V9).
+    """
     visible = VisibleValue(siblings, wall_ms)
     value = visible.version
     if visible.is_alone:
@@ -334,7 +371,7 @@ def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
 
 
 def _collections_of(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
-    """Each collection of the key as one version."""
+    """Returns one version for each collection or HyperLogLog that exists among these siblings."""
     roles = {each.content_type for each in siblings}
     kinds = [kind for kind in maps.KINDS.values() if kind.entry in roles or kind.contribution in roles]
     collections = [
@@ -346,12 +383,12 @@ def _collections_of(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
 
 
 def is_plain(version: Sibling) -> bool:
-    """Whether Redis would call a version a string. A HyperLogLog is one, too."""
+    """Returns whether Redis would call the version a string. A HyperLogLog is a string, too."""
     return version.content_type != sets.MEMBER and version.content_type not in maps.KINDS
 
 
 def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
-    """Whether the commands of a collection type may use the key: it has this type, or is absent."""
+    """Returns whether the commands of a collection type may use the key: the key has this content type, or is absent."""
     indexed = as_indexed(record)
     if indexed is not None and indexed.is_pure:
         return indexed.content_type == content_type or _visible_collection(indexed, wall_ms) is None
@@ -365,8 +402,12 @@ def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
 
 
 def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[bytes, ...]) -> list[Sibling] | None:
-    """What a change of some members has to know of a small collection: the versions whose values have these beginnings, and all
-    that are no simple members. None if it has to look at all, since some may have ended, or the key has another type."""
+    """Returns the few versions of a small collection that a change of some members has to examine.
+
+    These are the members whose values begin with one of `starts`, all versions of other content types, and one member that
+    shows that the collection exists. Returns None if the caller has to examine the whole record: the collection is large or
+    has no plain member, some members may have ended, or the key has another type.
+    """
     # hot path
     if as_indexed(record) is not None:
         return None
@@ -394,7 +435,7 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
 
 
 def members_in(record: bytes, wall_ms: int) -> sets.Members:
-    """The set of a key, even if another type is shown."""
+    """Returns the members of the set in a record, even if the key currently shows another type."""
     indexed = as_indexed(record)
     if indexed is None:
         return sets.Members(records.unpack(record).siblings, wall_ms)
@@ -403,7 +444,9 @@ def members_in(record: bytes, wall_ms: int) -> sets.Members:
 
 
 def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
-    """The hash or sorted set of a key, even if another type is shown."""
+    """Returns the fields of the hash, sorted set, list or stream in a record, as `kind` chooses, even if the key currently
+    shows another type.
+    """
     indexed = as_indexed(record)
     if indexed is None:
         return maps.Fields(kind, records.unpack(record).siblings, wall_ms)
@@ -412,23 +455,32 @@ def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
 
 
 def beside_members(record: bytes) -> list[Sibling]:
-    """The versions from which a write of another type chooses those to replace. One stands for all of a large collection."""
+    """Returns the versions among which a write of another type chooses the versions that it replaces.
+
+    For a small record, these are all versions. The members of a large collection are represented by placeholders.
+    """
     indexed = as_indexed(record)
     return records.unpack(record).siblings if indexed is None else ended_members.beside_members(indexed)
 
 
 def members(record: bytes, wall_ms: int) -> Collection[bytes] | None:
-    """The members of a set, in no order; none if the key is absent; None if it is no set."""
+    """Returns the members of a set, in no order. The result is empty if the key is absent, and None if the key has another
+    type.
+    """
     return members_in(record, wall_ms).by_name if allows_type(sets.MEMBER, record, wall_ms) else None
 
 
 def fields(record: bytes, wall_ms: int) -> Mapping[bytes, bytes] | None:
-    """The fields of a hash and their values; none if the key is absent; None if it is no hash."""
+    """Returns the fields of a hash with their values. The result is empty if the key is absent, and None if the key has
+    another type.
+    """
     return fields_in(maps.HASH, record, wall_ms).values() if allows_type(maps.HASH.entry, record, wall_ms) else None
 
 
 def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
-    """The members of a sorted set and their scores; none if the key is absent; None if it is no sorted set."""
+    """Returns the members of a sorted set with their scores. The result is empty if the key is absent, and None if the key
+    has another type.
+    """
     kind = maps.SORTED
     if as_indexed(record) is None and (plain := maps.plain_scores(records.unpack(record).siblings, wall_ms)):
         return plain
@@ -436,7 +488,10 @@ def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
 
 
 def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
-    """The union of all versions of a HyperLogLog; None if the key is absent. Raises WrongType, NotHyperLogLog."""
+    """Returns the union of all versions of a HyperLogLog, or None if the key is absent.
+
+    Raises NotHyperLogLog if the key holds another string, and WrongType if it holds a collection.
+    """
     indexed = as_indexed(record)
     siblings = records.unpack(record).siblings if indexed is None else list(indexed.others)
     version = _visible_of(siblings, wall_ms) if indexed is None else _visible_of_mixed(indexed, wall_ms)
@@ -448,12 +503,15 @@ def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
 
 
 def newest(record: bytes) -> Sibling | None:
-    """The plain value or tombstone with the greatest (stamp, actor, counter), even if it has expired."""
+    """Returns the record's newest plain value or tombstone, even if it has expired, or None if there is none.
+
+    Versions are compared by stamp, then by actor, then by counter.
+    """
     return newest_of(living_versions(record))
 
 
 def living_versions(record: bytes) -> Sequence[Sibling]:
-    """All living versions, but without the members of a large collection."""
+    """Returns the versions that no write has replaced, except for the members of a large collection or of a delta."""
     if deltas.is_delta(record):
         return [sibling for sibling in deltas.decode_delta(record).siblings if not records.is_row(sibling)]
     indexed = as_indexed(record.collection if type(record) is records.LargeRegister else record)
@@ -461,14 +519,20 @@ def living_versions(record: bytes) -> Sequence[Sibling]:
 
 
 def registers(record: bytes) -> list[Sibling]:
-    """The expiries that were set after the value (core/data/types/counter.py)."""
+    """Returns the versions that `EXPIRE` or `PERSIST` has added to the record. Each holds an expiry
+    (core/data/types/counter.py).
+    """
     if has_no_expiry(record):
         return []
     return [sibling for sibling in living_versions(record) if sibling.content_type == counters.EXPIRY]
 
 
 def collection_origin(record: bytes, wall_ms: int) -> int:
-    """Returns the origin for a new register (core/data/types/or_set.py), or 0 if the key has no collection."""
+    """Returns the origin for a new expiry of a collection, or 0 if the key has no collection and no HyperLogLog.
+
+    The origin is the stamp of the last write before the collection's first `EXPIRE`. It keeps the new expiry from overruling
+    the expiry of an older collection with the same name (V7).
+    """
     indexed = as_indexed(record)
     living = records.unpack(head_of(record)).siblings if indexed is None else indexed.others
     has_members = any(map(records.is_row, living)) if indexed is None else indexed.count_rows()
@@ -479,27 +543,29 @@ def collection_origin(record: bytes, wall_ms: int) -> int:
 
 
 def values(record: bytes) -> list[Sibling]:
-    """The living plain values and tombstones."""
+    """Returns the plain values and tombstones of the record that no write has replaced."""
     return [sibling for sibling in living_versions(record) if is_value(sibling)]
 
 
 def adds_sibling(before: bytes, after: bytes) -> bool:
-    """Whether a write has kept other values, and made the record longer by more than its dot. A deletion never does."""
+    """Returns whether a write has left several concurrent values, and has grown the record by more than SIBLING_HEAD_BYTES.
+
+    A deletion never grows a record that much.
+    """
     return len(after) - records.size_of(before) > SIBLING_HEAD_BYTES and len(values(after)) > 1
 
 
 def version_at(record: bytes, actor: bytes, counter: int) -> Sibling | None:
-    """The living version with this dot, unless it belongs to a member of a large collection."""
+    """Returns the living version with this dot, or None if there is none. The members of a large collection are not searched."""
     return next((each for each in living_versions(record) if each.dot == (actor, counter)), None)
 
 
 def shadowing_stamp(state: bytes, record: bytes) -> int:
-    """The stamp of the version that hides the newest value of `record`, after `record` was merged into `state` (V5); 0 if none
-    does.
+    """Returns the stamp of the version in `state` that hides the newest value of `record`, or 0 if no version hides it (V5).
 
-    This may be a newer value, another type, or an expiry that was set for an older value. If the state has only one other
-    value, this one replaced that of `record`, so it is no shadow. Equal stamps are decided by the actor (V6), so an equal stamp
-    can hide a value.
+    `record` has been merged into `state` already. The hiding version may be a newer value, another type, or an expiry that
+    was set for an older value. If the state's only value is a different one, that value has replaced the written value, and
+    does not count as hiding it. An equal stamp can hide a value, because the actor then decides (V6).
     """
     state = head_of(state)
     alive = values(state)
@@ -514,20 +580,26 @@ def shadowing_stamp(state: bytes, record: bytes) -> int:
 
 
 def is_replaced(record: bytes, state: bytes) -> bool:
-    """Whether the newest value of `record` is gone from a state that has it merged in."""
+    """Returns whether another write has replaced the newest value of `record` in `state`, into which `record` was merged."""
     written = newest(head_of(record))
     return written is not None and version_at(head_of(state), written.actor, written.counter) is None
 
 
 def is_hidden(record: bytes, state: bytes) -> bool:
-    """Whether the newest value of `record` lives in an ordinary state, behind a greater stamp."""
+    """Returns whether the newest value of `record` is still in `state`, but a version with a greater stamp hides it.
+
+    Returns False if `state` is empty or a register.
+    """
     if not state or state[FORM_AT] == REGISTER:
         return False
     return not is_replaced(record, state) and shadowing_stamp(state, record) > 0
 
 
 def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
-    """The reply of `RW.GET`: all live versions, newest first. Equal ones (value, type, flags, expiry) are shown once (R1)."""
+    """Returns the reply of `RW.GET`: all versions that are neither deleted nor expired, newest first.
+
+    Versions with equal value, type, flags and expiry are shown once (R1).
+    """
     shown: dict[tuple[bytes, str, int, int], Sibling] = {}
     for sibling in _visible_siblings(_versions_to_show(record, wall_ms), wall_ms):
         shown.setdefault((sibling.value, sibling.content_type, sibling.flags, sibling.expiry_ms), sibling)
@@ -535,7 +607,10 @@ def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
-    """All versions, but without the absent fields of a large collection if these are most."""
+    """Returns the versions from which the reply of `RW.GET` is made.
+
+    These are all versions of the record. If most fields of a large collection are absent, their versions are left out.
+    """
     if type(record) is IndexedCollection and record.kind is not None:
         fields = maps.Fields.of_rows(record, wall_ms)
         if fields is not None and (names := fields.few_names()) is not None:
@@ -544,11 +619,16 @@ def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def latest(record: bytes, wall_ms: int) -> list[Sibling]:
-    """The reply of `RW.GET` in a bucket with the policy `lww`: the version that `GET` shows (V6), or nothing."""
+    """Returns the reply of `RW.GET` in a bucket with the policy `lww`: a list with the version that `GET` shows (V6), or an
+    empty list.
+    """
     return siblings(record, wall_ms)[:1] if visible_version(record, wall_ms) is not None else []
 
 
 def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
+    """Returns the values that are neither deleted nor expired, newest first. Each collection appears as one version with a
+    JSON value.
+    """
     base = newest_of(counters.without_extended_remainders(siblings))
     older = [
         structs.replace(sibling, expiry_ms=expiry_of(sibling, siblings))
@@ -562,19 +642,25 @@ def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
 
 
 def has_no_expiry(record: bytes) -> bool:
-    """Whether the record shows at once that nothing in it expires."""
+    """Returns True if the record is empty or plain, so that nothing in it can expire. False means only that it may have an
+    expiry.
+    """
     # hot path
     return not record or record[FORM_AT] == PLAIN
 
 
 def version_name(version: Sibling) -> str:
-    """The dot of a version as text: unique for ever (V2)."""
+    """Returns the dot of a version as text. No other write ever has this name (V2)."""
     return f"{version.actor.hex()}:{version.counter}"
 
 
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
-    """The record of a linearizable key, whose expiry is a change like any other (V10). Its value expires after `until_ms` at the
-    earliest, so that no command misses it whose clock is ahead. Its fields have expired up to the agreed time."""
+    """Returns the record of a linearizable key for reading, with its expiry postponed beyond `until_ms` if it would have
+    passed by then.
+
+    Such a key expires only by an agreed change (V10), so a command whose clock is ahead must still see the value. Hash fields
+    count as expired up to the time on which the owners have agreed.
+    """
     record = with_agreed_fields(record)
     if (
         has_no_expiry(record)
@@ -595,21 +681,28 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
 
 
 def with_agreed_fields(record: bytes) -> bytes:
+    """Returns the record for reading, with its hash fields expired up to the time on which the owners have agreed, whatever
+    the clock says.
+    """
     expiring = expiring_hash(record) if record and record[FORM_AT] == ROWS else None
     return record if expiring is None else with_fields_at(expiring, sets.agreed_time(expiring.others))
 
 
 def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
-    """For a reader: the same hash, whose fields have expired up to this time, whenever it is looked at."""
+    """Returns a copy of a hash for reading, in which the expiry of fields is always judged at `wall_ms`, whatever time a
+    reader passes.
+    """
     same = indexed_collection.copy_of(state)
     same.fields_ms = wall_ms
     return same
 
 
 def is_dead(record: bytes, wall_ms: int) -> bool:
-    """Whether a record has shown nothing since `wall_ms`, and will never show anything: it is deleted or has expired (V8).
+    """Returns whether the record was last written before `wall_ms`, and all its values are deleted or have expired by then
+    (V8).
 
-    False if it remembers increments of a session, which would count again without it (V9).
+    Returns False if the record remembers increments of a session, because a repeated increment would count again without it
+    (V9).
     """
     # hot path
     if not record or (form := record[FORM_AT]) == PLAIN:
@@ -630,11 +723,14 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
         has_ended = has_ended and (form == GENERAL or max_stamp(record) < stamp_at(wall_ms))
     else:
         has_ended = max_stamp(record) < stamp_at(wall_ms) and not _visible_siblings(siblings, wall_ms)
-    return has_ended and not (state.world or (state.vector and is_session(state.vector[-1][0])))  # they sort last
+    return has_ended and not (state.world or (state.vector and is_session(state.vector[-1][0])))  # sessions sort last
 
 
 def with_removed_members(record: bytes) -> IndexedCollection | None:
-    """A collection of any size as an indexed one; None unless a removal has left versions in it (core/data/types/or_map.py)."""
+    """Returns the collection in indexed form if it still has versions of removed members, and otherwise None.
+
+    The removal of an incremented field leaves such a version (core/data/types/or_map.py). The collection may have any size.
+    """
     if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
         return None
     if type(record) is bytes and not any(role in record for role in _OF_REMOVED):
@@ -644,28 +740,30 @@ def with_removed_members(record: bytes) -> IndexedCollection | None:
 
 
 def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
-    """All members that do not exist, but of which a removal before `wall_ms` has left versions."""
+    """Returns the names of the members that were removed before `wall_ms`, and of which the record still has versions."""
     indexed = with_removed_members(record)
     removed = () if indexed is None else indexed.removal_stamps(0, indexed.removed.size)
     return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]
 
 
 def is_removed(record: bytes, name: bytes, wall_ms: int) -> bool:
-    """Whether a member is one of `removed_members`."""
+    """Returns whether the member `name` was removed before `wall_ms`, and the record still has versions of it."""
     indexed = _index(record)
     stamp = indexed.removed.find(name) if indexed is not None else None
     return stamp is not None and int.from_bytes(stamp) < stamp_at(wall_ms)
 
 
 def digest_of_member(record: bytes, name: bytes) -> bytes:
-    """A digest of the versions of a member; b"" if there are none."""
+    """Returns a hash of all versions of the member `name`, or b"" if the record has none."""
     indexed = _index(record)
     row = indexed.rows.get(name, ()) if indexed is not None else ()
     return xxh3_64_digest(records.pack(row)) if row else b""
 
 
 def without_members(record: bytes, names: Collection[bytes]) -> bytes:
-    """A record without the versions of these members. Their dots stay seen, so no other copy can bring the versions back."""
+    """Returns the record without the versions of these members. Their dots stay in the context, so no other copy can bring
+    them back.
+    """
     indexed = _index(record)
     if indexed is None:
         return record
@@ -675,7 +773,9 @@ def without_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def expiring_hash(record: bytes) -> IndexedCollection | None:
-    """A hash of any size as an indexed collection; None unless one of its fields has an expiry."""
+    """Returns the record's hash in indexed form if one of its fields has an expiry, and otherwise None. The hash may have any
+    size.
+    """
     record = records.state_of(record)
     if not record or record[FORM_AT] != ROWS or (type(record) is bytes and _OF_EXPIRING not in record):
         return None
@@ -684,7 +784,7 @@ def expiring_hash(record: bytes) -> IndexedCollection | None:
 
 
 def _index(record: bytes) -> IndexedCollection | None:
-    """A record of any size as an indexed collection."""
+    """Returns the collection in a record in indexed form, even if it is small, or None if it cannot be indexed."""
     record = records.state_of(record)
     return record if isinstance(record, IndexedCollection) else _index_small(record)
 
@@ -699,7 +799,7 @@ def is_live(sibling: Sibling, wall_ms: int) -> bool:
 
 
 def context_of(record: bytes) -> Context:
-    """The context of a client that reads this record, which it returns with its next write of the key."""
+    """Returns the causal context for a client that reads this record. The client sends it back with its next write of the key."""
     indexed = as_indexed(record)
     state = records.unpack(head_of(record)) if indexed is None else indexed.with_siblings([])
     return Context(
@@ -708,7 +808,7 @@ def context_of(record: bytes) -> Context:
 
 
 def context_of_version(record: bytes, version: Sibling) -> Context:
-    """The context of a client that has seen `version` and none of its siblings."""
+    """Returns the causal context of a client that has seen `version`, but none of its siblings in the record."""
     context = context_of(record)
     if _has_many_members(record):
         return context_with_versions(Context(stamp=context.stamp), [version])
@@ -721,12 +821,14 @@ def context_of_version(record: bytes, version: Sibling) -> Context:
 
 
 def _has_many_members(record: bytes) -> bool:
-    """Whether a context that leaves out just their dots would be too long."""
+    """Returns whether the record is a collection with so many members that a context with a gap for each of their dots would
+    be too long.
+    """
     return (state := collection_in(record)) is not None and not is_inline(state)
 
 
 def unseen_dots(context: Context, record: bytes) -> int:
-    """How many writes the record has seen that the context has not."""
+    """Returns how many writes the record has seen that the context has not seen."""
     seen = seen_dots(record)
     client = DotSet(context)
     count = sum(not client.has(*dot) for dot in seen.cloud)
@@ -738,8 +840,10 @@ def unseen_dots(context: Context, record: bytes) -> int:
 
 
 def is_overtaken(context: Context, record: bytes) -> bool:
-    """Whether the key was written or deleted since the context was read, as far as the record shows. If there is no record, but
-    the context has seen a write, the key was deleted and its tombstone collected (V8)."""
+    """Returns whether the key was written or deleted since the client read `context`, as far as the record shows.
+
+    If there is no record, but the context has seen a write, then the key was deleted and its tombstone was collected (V8).
+    """
     return (
         unseen_dots(context, record) > 0
         if record and record != ONLY_LINEARIZABLE_FLAG
@@ -748,19 +852,25 @@ def is_overtaken(context: Context, record: bytes) -> bool:
 
 
 def context_with_record(context: Context, record: bytes) -> Context:
-    """A context that has also seen all of the record."""
+    """Returns the context extended by all dots that the record has seen."""
     dots = DotSet(context)
     dots.update(seen_dots(record))
     return Context(*dots.lists(), max(context.stamp, max_stamp(record)))
 
 
 def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
-    """(a version with its contributions and its expiry (V9), the versions that this includes)."""
+    """Returns the version with its increments and its expiry applied (V9), and the versions of the record from which that
+    result was made.
+    """
     return counters.with_contributions(version, living_versions(record))
 
 
 def context_with_version(context: Context, version: Sibling, record: bytes) -> Context:
-    """A context that has also seen this version, and the earlier writes of its actor that no longer live in `record`."""
+    """Returns the context extended by the dot of `version`, and by the earlier dots of its actor whose versions no longer
+    live in `record`.
+
+    If the record has very many members, only the dot of `version` is added.
+    """
     if _has_many_members(record):
         return context_with_versions(context, [version])
     seen = DotSet(context)
@@ -772,7 +882,10 @@ def context_with_version(context: Context, version: Sibling, record: bytes) -> C
 
 
 def with_session_version(record: bytes, version: Sibling, covered: collection_changes.Covered) -> bytes:
-    """The record with a version whose dot a client has numbered (V9), in the place of the covered ones."""
+    """Returns the record with `version` in place of the versions `covered`.
+
+    The version already has its dot, which a client's session has numbered (V9).
+    """
     if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
         return collection_changes.after_write(indexed, [version], covered, merge_states)
     state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
@@ -786,12 +899,12 @@ def with_session_version(record: bytes, version: Sibling, covered: collection_ch
 
 
 def last_counter(record: bytes, actor: bytes) -> int:
-    """The greatest counter of an actor that the record has seen."""
+    """Returns the greatest counter of an actor that the record has seen, or 0 if it has seen none."""
     return seen_dots(record).last_counters(actor).get(actor, 0)
 
 
 def context_with_versions(context: Context, versions: Iterable[Sibling]) -> Context:
-    """A context that has also seen these versions, and nothing else."""
+    """Returns the context extended by exactly the dots of these versions."""
     dots = DotSet(context)
     siblings = list(versions)
     dots.add(sorted(dots_in(siblings)))
@@ -799,7 +912,7 @@ def context_with_versions(context: Context, versions: Iterable[Sibling]) -> Cont
 
 
 def max_stamp(record: bytes) -> int:
-    """The greatest stamp that the record has seen."""
+    """Returns the greatest stamp that the record has seen, or 0 for an empty record."""
     if not record:
         return 0
     if record[FORM_AT] == PLAIN:

@@ -1,4 +1,4 @@
-"""Finds the end of what Ringwise has no type for, so that the keys behind it can be read. All functions raise RdbError."""
+"""Skips the values for which Ringwise has no type, so that the keys behind them can be read. All functions raise RdbError."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ KEY_METADATA = 243  # in Redis, it may come before the type of a value
 
 
 def skip_module_value(reader: Reader) -> str:
-    """Returns the name of its type, whose nine letters are the first 54 bits of an id."""
+    """Skips the value of a Redis module, and returns the name of its type. The name's nine letters are the first 54 bits of
+    the type's id.
+    """
     name = urlsafe_b64encode(reader.number().to_bytes(8))[:9].decode()
     _skip_module_fields(reader)
     return name
@@ -24,7 +26,7 @@ def skip_key_metadata(reader: Reader) -> None:
 
 
 def skip_array(reader: Reader) -> str:
-    """Returns the name of its type."""
+    """Skips a value of Redis's array type, and returns the name of that type."""
     elements = reader.counted()
     if reader.number():
         reader.number()  # where ARINSERT goes on

@@ -47,12 +47,19 @@ def encode_listpack(entries: Sequence[bytes | int], pads: bool = False) -> bytes
 
 
 def may_need_padding(data: bytes) -> bool:
-    """False if all servers read the listpacks in these bytes alike."""
+    """Returns whether the bytes may contain a listpack entry whose length older servers pad, and newer servers do not.
+
+    If not, all servers read these listpacks alike.
+    """
     return any(b"\xf0" + (size - 5).to_bytes(4, "little") in data for size in _PADDED_SIZES)
 
 
 def _entries(data: bytes, head: int, entry_at: Callable[[bytes, int], tuple[bytes, int]]) -> Iterator[bytes]:
-    """`entry_at` also returns where the next entry begins."""
+    """Yields the entries of a listpack or ziplist whose header has `head` bytes. Raises RdbError if its length or count is
+    wrong.
+
+    `entry_at` decodes the entry at an offset, and also returns the offset of the next entry.
+    """
     at = head
     end = len(data) - 1
     count = 0
@@ -117,7 +124,7 @@ def _unsigned(data: bytes) -> int:
 
 
 def _encode_entry(entry: bytes | int) -> bytes:
-    """Integers wrap around at 64 bits."""
+    """Encodes a string or an integer as a listpack entry, without the length that follows it. Integers wrap around at 64 bits."""
     if isinstance(entry, int):
         if 0 <= entry < 1 << 7:
             return entry.to_bytes(1)
@@ -132,7 +139,9 @@ def _encode_entry(entry: bytes | int) -> bytes:
 
 
 def _back_length(size: int, pads: bool) -> bytes:
-    """Seven bits a byte."""
+    """Encodes the length that follows a listpack entry, with seven bits in each byte. `pads` chooses the padded form of older
+    servers.
+    """
     if size < 1 << 7:
         return size.to_bytes(1)
     bits = size.bit_length() + (pads and size in _PADDED_SIZES)

@@ -40,7 +40,7 @@ crc64: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC64-REDIS").ca
 
 
 class Dialect(NamedTuple):
-    """What a server reads."""
+    """Describes the variant of RDB that a server reads."""
 
     version: int
     pads: bool  # lengths in listpacks (packed.py)
@@ -51,7 +51,10 @@ class RdbError(ValueError):
 
 
 class UnknownCode(RdbError):
-    """Nothing behind such a type or opcode can be read, because records do not tell their lengths."""
+    """The input has a type or an opcode that Ringwise does not know.
+
+    Nothing behind it can be read, because RDB's records do not tell their lengths.
+    """
 
     def __init__(self, noun: str, code: int, version: int) -> None:
         names = _UNREAD_OF_REDIS if version < VALKEY_9 else _UNREAD_OF_VALKEY
@@ -65,7 +68,10 @@ def require(condition: object, problem: str) -> None:
 
 
 def check_version(version: int) -> None:
-    """Any later version passes, because servers give each new encoding a new code."""
+    """Raises RdbError if the RDB version is older than that of Redis 2.6.
+
+    Any later version passes, because servers give each new encoding a new code.
+    """
     require(
         version >= REDIS_2_6, f"it has RDB version {version}, and Ringwise reads those from {REDIS_2_6} (Redis 2.6) on"
     )
@@ -105,13 +111,18 @@ class Reader:
             self.number()
 
     def counted(self) -> range:
-        """Reads the number of the items that follow."""
+        """Reads the number of items that follow, and returns a range of that length. Raises RdbError if the input is too
+        short for them.
+        """
         if (count := self.number()) > self.left:
             raise RdbError(f"{count} items are announced, but only {self.left} bytes follow")
         return range(count)
 
     def string(self) -> bytes:
-        """Empty if it is too long: see `skipped_bytes`."""
+        """Reads a string, and decompresses it if necessary.
+
+        A string that exceeds the limit is skipped. The result is then empty, and `skipped_bytes` has its length.
+        """
         first = self.byte()
         if first in _INTEGER_WIDTHS:
             return b"%d" % self.integer(_INTEGER_WIDTHS[first])
@@ -130,14 +141,17 @@ class Reader:
         return self._inflate(data, size) if first == _COMPRESSED else data
 
     def packed(self, unpack: Callable[[bytes], Iterable[bytes]]) -> Iterator[bytes]:
-        """The entries in the next string (packed.py); none once the value is incomplete."""
+        """Reads the next string, and yields the entries that `unpack` finds in it (packed.py).
+
+        It yields nothing if a string of the present value was skipped as too long.
+        """
         data = self.string()
         for entry in () if self.skipped_bytes else unpack(data):
             self.count_item(0)
             yield entry
 
     def count_item(self, size: int) -> None:
-        """Work on so many bytes brings the next pause nearer."""
+        """Counts the work on one item of `size` bytes, and calls `pause` whenever enough work has added up."""
         self._items += 1 + size // BYTES_PER_ITEM
         if self._items >= ITEMS_AT_ONCE:
             self._items = 0

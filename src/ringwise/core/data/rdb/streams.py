@@ -31,21 +31,25 @@ _DELIVERIES, _CONSUMERS, _IDS = b"1", b"2", b"3"  # and in a group
 
 
 class Table(Protocol):
-    """Room for what RDB has in another order than the rows. It may be on disk."""
+    """Is a sorted scratch table for data that RDB has in another order than Ringwise's rows. It may be on disk."""
 
     def update(self, page: Mapping[bytes, bytes], /) -> None: ...
 
     def get(self, name: bytes, /) -> bytes | None: ...
 
     def items(self) -> Iterable[tuple[bytes, bytes]]:
-        """Sorted by name."""
+        """Returns all (name, value) pairs, sorted by name."""
 
 
 # -- reading
 
 
 def read_stream(reader: Reader, revision: int, new_table: Callable[[], Table]) -> Iterator[bytes]:
-    """Its rows. Those of a group follow the group. Raises RdbError."""
+    """Reads a stream from RDB, and yields its rows: the entries, the head, and each group followed by its consumers and
+    pending entries.
+
+    Raises RdbError if the input is damaged.
+    """
     length = 0
     first = LEAST_ID
     last = LEAST_ID
@@ -113,14 +117,20 @@ def _integer_in(text: bytes) -> int:
 
 
 def _entries_up_to(id_: Id, first: Id, head: Head) -> int:
-    """Redis 6 has not counted what a group has read. It is certain only at the ends of the stream."""
+    """Returns how many entries a group has read if it has delivered up to `id_`, or UNKNOWN.
+
+    Redis 6 did not store that count, and it can be deduced only at the two ends of the stream.
+    """
     if id_ == head.last or not head.added:
         return head.added
     return int(id_ == first) if id_ <= first else UNKNOWN
 
 
 def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table) -> Iterator[bytes]:
-    """Their rows, and those of their pending entries."""
+    """Reads the pending entries and the consumers of a group, and yields a row for each.
+
+    RDB lists the pending entries first, so they wait in `unowned` until their consumer is read.
+    """
     left = len(deliveries := reader.counted())
     for _ in deliveries:
         pending = Pending(reader.take(_ID_BYTES), b"", max(0, reader.integer()), reader.number())
@@ -140,7 +150,11 @@ def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table)
 
 
 def _read_owned(reader: Reader, consumer: bytes, unowned: Table) -> Generator[bytes, None, int]:
-    """Returns how many rows it has yielded."""
+    """Reads the ids of a consumer's pending entries, takes their rows out of `unowned`, and yields them with the consumer's
+    name.
+
+    Returns the number of these rows.
+    """
     for _ in (owned := reader.counted()):
         if not (row := unowned.get(id_ := reader.take(_ID_BYTES))):
             raise RdbError("a consumer of a stream has an entry that is not pending for it")
@@ -164,7 +178,10 @@ def _skip_producers(reader: Reader) -> None:
 
 
 def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Table) -> Iterator[bytes]:
-    """Of sorted rows, in revision 1, 2 or 3. Raises RdbError."""
+    """Encodes the sorted rows of a stream in RDB, and returns the pieces of the result. `revision` is 1, 2 or 3.
+
+    Raises RdbError if two entries have the same id, and no greater id is free.
+    """
     writer = _StreamWriter(revision, pads, table)
     for value in values:
         writer.add(value)
@@ -173,17 +190,19 @@ def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Tab
 
 
 class _StreamWriter:
-    """Puts each piece into the table, under a *place* that sorts as RDB needs it. The count of some items has their prefix.
+    """Converts the rows of a stream to RDB.
 
-    Redis has no twins. So the second entry with an id gets the next id that is free.
+    It puts each encoded piece into the table, under a *place*: a name that sorts as RDB needs it. The count of a list of
+    items has their common prefix as its place. Redis allows each id only once, so a second entry with an id gets the next
+    free id.
     """
 
     def __init__(self, revision: int, pads: bool, table: Table) -> None:
         self._revision = revision
         self._pads = pads
         self._table = table
-        self._counts = Counter({_NODES: 0})  # by place
-        self._groups: dict[bytes, rows.Group] = {}  # by place
+        self._counts = Counter({_NODES: 0})  # the number of items under each place
+        self._groups: dict[bytes, rows.Group] = {}  # each group, by its place in the table
         self._head = Head()
         self._length = 0
         self._first = LEAST_ID
@@ -229,7 +248,7 @@ class _StreamWriter:
         self._table.update({prefix + name: piece})
 
     def _add_consumer(self, group: bytes, consumer: Consumer) -> bytes:
-        """Unless it is known. Returns the place of its ids."""
+        """Adds a consumer to a group, unless it was added before. Returns the table prefix under which its pending ids go."""
         name = rows.consumer_name(group, consumer.name)
         if (ids := group + _CONSUMERS + name + _IDS) not in self._counts:
             active = encode_time(consumer.active_ms) if self._revision >= 3 else b""
@@ -266,7 +285,7 @@ class _StreamWriter:
         self._node_bytes = 0
 
     def _add_heads(self) -> None:
-        """Of the stream and of its groups."""
+        """Puts the stream's length and ids into the table, and the name, last id and read count of each group."""
         added = max(self._head.added, self._length)
         head = encode_number(self._length) + _encode_id(max(self._head.last, self._last))
         if self._revision >= 2:

@@ -49,7 +49,10 @@ _double = Struct("<d")
 
 
 def read_value(reader: Reader, code: int, new_table: Callable[[], Table]) -> tuple[str, Iterator[Member]]:
-    """Its type, and its members, which are read as they are taken. A type outside of KINDS has none. Raises RdbError."""
+    """Begins to read a value with this RDB type code. Returns the name of its type, and an iterator that reads its members.
+
+    A type outside of KINDS is skipped, and has no members. Raises RdbError if the code is unknown, or the input is damaged.
+    """
     if reader.version >= VALKEY_9 and code == VALKEY_EXPIRING_HASH:
         return "hash", _valkey_fields(reader)
     if reader.version < VALKEY_9 or code < VALKEY_EXPIRING_HASH:
@@ -66,7 +69,10 @@ def read_value(reader: Reader, code: int, new_table: Callable[[], Table]) -> tup
 def encode_value(
     kind: str, members: Callable[[], Iterable[Member]], dialect: Dialect, new_table: Callable[[], Table]
 ) -> tuple[int, Iterator[bytes]]:
-    """Its code, and its pieces. It may go through the members twice. Before REDIS_7_4, fields lose their expiries."""
+    """Encodes a value in RDB. Returns its type code, and an iterator over the pieces of its encoding.
+
+    `members` may be called twice. For a dialect before Redis 7.4, the fields of a hash lose their expiries.
+    """
     version, pads = dialect
     if kind == "string":
         return STRING, map(_encode_words, members())
@@ -164,7 +170,10 @@ def _valkey_fields(reader: Reader) -> _Members:
 
 
 def _field_expiry(expiry_ms: int) -> int:
-    """Valkey allows times after the year 4199, too."""
+    """Returns the expiry of a hash field, clamped to the range that Ringwise stores. Raises RdbError if it is negative.
+
+    Valkey allows times after the year 4199, which are beyond that range.
+    """
     require(expiry_ms >= 0, "the expiry of a field is no time")
     return min(max(1, expiry_ms), FIELD_EXPIRY_MS_MAX)
 

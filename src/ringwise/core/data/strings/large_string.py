@@ -23,7 +23,7 @@ from ringwise.core.data.strings.pages import Edit, Pages
 from ringwise.core.data.types.counter import EXPIRY, is_value
 
 PAGED_FROM_BYTES = 1024  # a shorter string costs little more to send than a patch
-REVISION_BYTES = 200  # of memory, beside the bytes of its edits
+REVISION_BYTES = 200  # the memory that a revision takes beside the bytes of its edits
 # Revisions take this part of the string's size, but not less or more than these bytes. They may grow to twice as much.
 REVISIONS_SHARE = 4
 REVISIONS_BYTES_MIN = 4 * 1024
@@ -31,16 +31,16 @@ REVISIONS_BYTES_MAX = 512 * 1024
 
 
 class Revision(NamedTuple):
-    """How a state was made from the one before."""
+    """Records the edits that made a state of a string from the previous state. Revisions form a chain, newest first."""
 
     base: bytes  # the checksum of the state before
     edits: list[Edit]
     before: Revision | None
-    size: int  # of the memory of this one and all before it, in bytes
+    size: int  # the bytes of memory of this revision and all earlier ones
 
 
 class LargeString(Indexed):
-    """One state. It is never changed."""
+    """Is the immutable record of a long string whose value is kept in pages."""
 
     head: bytes
     pages: Pages
@@ -70,7 +70,7 @@ def is_paged(record: bytes) -> bool:
 
 
 def as_large(record: bytes) -> LargeString | None:
-    """None if the record has another form, or is damaged."""
+    """Returns a paged record as a `LargeString`, or None if the record has another form or is damaged."""
     if type(record) is LargeString:
         return record
     if len(record) <= FORM_AT or record[FORM_AT] != PAGED:
@@ -81,7 +81,11 @@ def as_large(record: bytes) -> LargeString | None:
 
 
 def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], string_bytes: int) -> Revision | None:
-    """These revisions and some more, each a base with its edits. Old ones are forgotten, but never one of the new."""
+    """Appends changes to the chain of revisions that ends in `last`, and returns the newest revision.
+
+    Each change is the checksum of the state before it, and its edits. If the chain has grown too large for a string of
+    `string_bytes`, old revisions are dropped first. The new revisions are always kept.
+    """
     size_max = min(max(REVISIONS_BYTES_MIN, string_bytes // REVISIONS_SHARE), REVISIONS_BYTES_MAX)
     if last is not None and last.size > 2 * size_max:
         kept = []
@@ -98,7 +102,11 @@ def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], 
 
 
 def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
-    """Head and value of a string that is too long to send for a change of its head; None for any other record."""
+    """Splits a long or paged string into its head and the pages of its value, so that a change of its expiry need not send
+    the value.
+
+    The head is the record with an empty value. Returns None for any other record.
+    """
     if (large := as_large(record)) is not None:
         return large.head, large.pages
     if len(record) < records.LONG_BYTES or record[FORM_AT] not in (PLAIN, GENERAL):
@@ -110,7 +118,10 @@ def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
 
 
 def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
-    """The record after a change that was made on its head alone: an expiry, or a deletion."""
+    """Returns the record of a long string after a change that touched only its head, such as a new expiry.
+
+    `head` is the changed head, and `pages` is the unchanged value. After a deletion, the result is the head alone.
+    """
     if any(each.tombstone for each in records.unpack(head).siblings):
         return head
     last = record.last if isinstance(record, LargeString) else None
@@ -120,7 +131,11 @@ def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
 def merge(
     a: bytes, b: bytes, join: Callable[[Record, Record], Record], generic: Callable[[bytes, bytes], bytes]
 ) -> bytes:
-    """The join of two records, one of which is paged. Mostly one has replaced the other, which their heads show."""
+    """Merges two records of which at least one is a paged string.
+
+    Usually one record has replaced the other, which `join` shows from their heads alone. Otherwise `generic` merges their
+    ordinary forms.
+    """
     if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
         return a
     if {a[FORM_AT], b[FORM_AT]} <= {PLAIN, GENERAL, PAGED}:

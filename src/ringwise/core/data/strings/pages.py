@@ -9,15 +9,17 @@ from xxhash import xxh3_64_intdigest
 
 PAGE_BYTES = 8 * 1024  # a microsecond or two to copy and hash. The checksums of stored records depend on it
 
-Edit: TypeAlias = tuple[
-    int, bytes
-]  # an offset, and the bytes from there on. Zero bytes fill the string up to the offset
+# An edit is an offset, and the bytes to write there. Zero bytes fill the string up to the offset.
+Edit: TypeAlias = tuple[int, bytes]
 
 _ZEROS = bytes(PAGE_BYTES)  # all empty pages share it
 
 
 class Pages:
-    """It is never changed. All pages but the last are full. `hash` is the XOR of their hashes, each seeded with its number."""
+    """Is an immutable string that is kept in pages. All pages but the last are full.
+
+    `hash` is the XOR of the hashes of the pages, each seeded with the page's number.
+    """
 
     __slots__ = ("all", "hash", "size")
 
@@ -44,7 +46,10 @@ class Pages:
         return b"".join(pages)
 
     def edited(self, edits: Iterable[tuple[int, bytes | memoryview]]) -> Pages:
-        """The string after these edits, in their order. It shares the other pages."""
+        """Returns a new string with the edits applied in their order. It shares all untouched pages with this string.
+
+        Each edit is an offset, and the bytes to write there. Zero bytes fill any gap before the offset.
+        """
         # hot path
         old = self.all
         pages = self.all.copy()
@@ -72,7 +77,7 @@ class Pages:
 
 
 def hash_of(value: memoryview) -> int:
-    """`Pages.of(value).hash`, without a copy."""
+    """Returns the hash that `Pages.of(value)` would have, without copying the value."""
     hashed = 0
     for number, at in enumerate(range(0, len(value), PAGE_BYTES)):
         hashed ^= xxh3_64_intdigest(value[at : at + PAGE_BYTES], number)

@@ -39,7 +39,9 @@ def is_patch(record: bytes) -> bool:
 
 
 def since(base: bytes, record: LargeString) -> bytes | None:
-    """The patch from the state with the checksum `base` to this one; None if it does not remember that state."""
+    """Returns the patch that leads from the state with the checksum `base` to `record`, or None if `record` no longer
+    remembers that state.
+    """
     # hot path
     revisions: list[tuple[bytes, list[Edit]]] = []
     revision = record.last
@@ -54,13 +56,20 @@ def since(base: bytes, record: LargeString) -> bytes | None:
 
 
 def for_reader(record: LargeString, checksum: bytes, reader: Progress) -> bytes:
-    """What a reader with another state gets: a patch if that will do, or else the record."""
+    """Returns the answer to a reader whose copy of a long string has another checksum: a patch if possible, or else the whole
+    record.
+
+    A reader that has already seen all writes of the record gets a patch without edits.
+    """
     is_ahead = reader.includes(Progress.of(records.unpack(record.head)))
     return since(record[:CHECKSUM_BYTES] if is_ahead else checksum, record) or record
 
 
 def expanded(record: bytes, answer: bytes) -> bytes:
-    """The answer to a reader with this record, as a whole state. If the owner was behind, that is the reader's own."""
+    """Returns an owner's answer to a read as a whole state, by applying it to the reader's own `record` if it is a patch.
+
+    If the owner was behind, the result is the reader's record. Raises RecordDamaged if the patch does not fit.
+    """
     if not is_patch(answer):
         return answer
     state = applied(record, answer)
@@ -70,7 +79,10 @@ def expanded(record: bytes, answer: bytes) -> bytes:
 
 
 def applied(record: bytes, patch: bytes) -> LargeString | None:
-    """The state after a patch; None if the record is none of its bases. Raises RecordDamaged."""
+    """Applies a patch to the record, and returns the new state, or None if the patch was not made from this record.
+
+    Raises RecordDamaged if the patch is malformed, or does not lead to its checksum.
+    """
     # hot path
     content = _decode(patch)
     checksum = record[:CHECKSUM_BYTES]
@@ -88,7 +100,11 @@ def applied(record: bytes, patch: bytes) -> LargeString | None:
 
 
 def rebuilt(record: bytes, patch: bytes) -> bytes:
-    """The state after a patch, from any record that still has the value of its base; else b""."""
+    """Returns the state to which a patch leads, by trying its edits on each value of the record and on the empty string.
+
+    This works even if the record is no longer the patch's base, as long as it has that value. Returns b"" if no result has
+    the patch's checksum.
+    """
     content = _decode(patch)
     edits = [edit for _, edits in content.revisions for edit in edits]
     siblings = records.unpack(record).siblings if (indexed := as_indexed(record)) is None else indexed.others
@@ -100,7 +116,9 @@ def rebuilt(record: bytes, patch: bytes) -> bytes:
 
 
 def value_to_patch(record: bytes) -> bytes | None:
-    """The value of an ordinary record to which the edits of a first patch apply."""
+    """Returns the newest value of a plain or general record, to which the edits of a first patch apply, or None if there is
+    no such value.
+    """
     newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None
     return None if newest is None else newest.value
 
@@ -110,7 +128,9 @@ def head_in(patch: bytes) -> bytes:
 
 
 def is_in(record: bytes, patch: bytes) -> bool:
-    """Whether a record has the write that a patch stands for, or what has replaced it."""
+    """Returns whether the record has already seen the write that the patch carries, and all earlier writes of the patched
+    state.
+    """
     if not record:
         return False
     state = as_indexed(record) or records.unpack(head_of(record))

@@ -27,7 +27,11 @@ COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE, STREAM_TYPE)
 
 
 def as_json(collection: Sibling, siblings: Sequence[Sibling], wall_ms: int) -> Sibling:
-    """A collection that `as_version` returned, with its members in JSON."""
+    """Returns the version that stands for a collection, with the members in `siblings` as its JSON value, and a public media
+    type.
+
+    A HyperLogLog keeps its value, and only gets its media type.
+    """
     if collection.content_type == hyperloglog.ESTIMATE:
         return structs.replace(collection, content_type=ESTIMATE_TYPE)
     content_type, value = _ENCODERS[collection.content_type](siblings, wall_ms)
@@ -61,7 +65,7 @@ def _list(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
 
 
 def _stream(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
-    """Its entries: [id, [field, value, …]]."""
+    """Returns the media type and the JSON of a stream, which lists each entry as [id, [field, value, …]]."""
     values = sorted(row[0].value for row in maps.Fields(maps.STREAM, siblings, wall_ms).by_name.values())
     entries = map(stream_rows.entry_in, [each for each in values if each.startswith(stream_rows.ENTRIES)])
     return STREAM_TYPE, msgspec.json.encode([(_text(id_), list(map(_text, fields))) for id_, fields in entries])

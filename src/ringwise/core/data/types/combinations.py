@@ -23,12 +23,13 @@ from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LazyMapping, score_in_row
 
 Aggregate: TypeAlias = Callable[[float, float], float]
-# A member that was looked at, and its score. None: it is not in the result. So whoever reads them can pause often enough.
+# A candidate is an examined member and its score, which is None if the member is not in the result. Such members are yielded,
+# too, so that the consumer can pause often enough.
 Candidate: TypeAlias = tuple[bytes, float | None]
 
 
 class Combination(NamedTuple):
-    candidates: Iterable[Candidate]  # they can be read once
+    candidates: Iterable[Candidate]  # can be iterated only once
     size: int  # bytes of the records that the members come from, about
     is_by_hash: bool = True
 
@@ -36,7 +37,7 @@ class Combination(NamedTuple):
 class Operand(NamedTuple):
     members: Collection[bytes]
     scores: Mapping[bytes, float] | None  # None for a set, whose members count as 1
-    size: int  # of its record
+    size: int  # the bytes of the operand's record
     weight: float = 1.0
     is_excerpt: bool = False  # it has only the members that a smaller operand has
 
@@ -56,13 +57,15 @@ Combine: TypeAlias = Callable[[Sequence[Operand], Aggregate], Combination]
 
 
 def set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """None if the key has another type."""
+    """Returns the set in a record as an operand, or None if the key has another type. An absent key gives an empty set."""
     members = versions.members(record, wall_ms)
     return None if members is None else Operand(members, None, size_of(record) if members else 0)
 
 
 def any_set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """The same for a set or a sorted set."""
+    """Returns the set or sorted set in a record as an operand, or None if the key has another type. An absent key gives an
+    empty set.
+    """
     if (operand := set_in(record, wall_ms)) is not None:
         return operand
     scores = versions.scores(record, wall_ms)
@@ -90,7 +93,10 @@ def union(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
 
 
 def intersection(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
-    """Infinity times 0 is 0 in the smallest operand, and in the others it makes the sum 0, as in Redis."""
+    """Returns the members that all operands have, with their weighted scores combined by `aggregate`.
+
+    As in Redis, infinity times the weight 0 is 0 in the smallest operand, and makes the whole sum 0 in the other operands.
+    """
     least, *others = sorted(operands, key=lambda each: (each.is_excerpt, len(each.members)))
 
     def total_of(name: bytes, first: float) -> float | None:

@@ -70,22 +70,24 @@ Number: TypeAlias = int | Decimal
 
 
 def is_value(sibling: Sibling) -> bool:
-    """Whether a version is a plain value or a tombstone."""
+    """Returns whether a version is a plain value or a tombstone, rather than a member, a contribution or an expiry."""
     return sibling.content_type[:1] != "\0"
 
 
 def session_actor(session: bytes) -> bytes:
-    """The actor of the increments that a client numbers itself."""
+    """Returns the actor for the increments of a client's session. The client numbers these increments itself."""
     return SESSION_PREFIX + blake2b(session, digest_size=ACTOR_BYTES - len(SESSION_PREFIX)).digest()
 
 
 def is_session(actor: bytes) -> bool:
-    """Whether an actor is a session: node ids never have this prefix."""
+    """Returns whether an actor stands for a client's session rather than a node. No node id has the prefix of sessions."""
     return actor.startswith(SESSION_PREFIX)
 
 
 def newest_of(siblings: Iterable[Sibling]) -> Sibling | None:
-    """The base: the newest plain value or tombstone (V6)."""
+    """Returns the newest plain value or tombstone among the siblings (V6), or None if there is none. A counter adds to this
+    base.
+    """
     return _newest([each for each in siblings if is_value(each)])
 
 
@@ -94,18 +96,24 @@ def _newest(versions: Sequence[Sibling]) -> Sibling | None:
 
 
 def age_key(sibling: Sibling) -> tuple[object, ...]:
-    """Sort key: the stamp, then the dot. If one dot ever has two contents, the other attributes decide."""
+    """Returns the key that sorts versions from oldest to newest: by stamp, then by dot.
+
+    If one dot ever has two contents, the other attributes decide.
+    """
     return sibling.stamp, *order(sibling)
 
 
 def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
-    """The newest register, which replaces all others."""
+    """Returns the newest version that `EXPIRE` or `PERSIST` has written, or None if there is none. Only that expiry counts."""
     return _newest([each for each in siblings if each.content_type == EXPIRY])
 
 
 def without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
-    """A tombstone with an expiry is the remainder of a value (V12). A later EXPIRE or PERSIST cannot have known that value, so
-    it was meant for an older one, which the remainder then no longer hides."""
+    """Returns the siblings without those tombstones of expired values whose expiry a later `EXPIRE` or `PERSIST` has changed.
+
+    A tombstone with an expiry is the remainder of an expired value (V12). The later command cannot have known that value. So
+    it was meant for an older value, which the tombstone must no longer hide.
+    """
     return [
         each
         for each in siblings
@@ -114,13 +122,19 @@ def without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling
 
 
 def expiry_of(version: Sibling, siblings: Sequence[Sibling]) -> int:
-    """When a version expires, in wall milliseconds, or 0: its own expiry, unless a register is newer."""
+    """Returns when a version expires, in wall milliseconds, or 0 for never.
+
+    That is the version's own expiry, unless the siblings have a newer expiry from `EXPIRE` or `PERSIST`.
+    """
     register = register_of(siblings)
     return register.expiry_ms if register is not None and register.stamp > version.stamp else version.expiry_ms
 
 
 def collection_expiry(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """When a collection expires, in wall milliseconds, or 0. A register that has passed belongs to earlier members."""
+    """Returns when a collection expires, in wall milliseconds, or 0 for never.
+
+    An expiry that has already passed gives 0, because it belongs to earlier members.
+    """
     register = register_of(siblings)
     return register.expiry_ms if register is not None and not has_expired(register.expiry_ms, wall_ms) else 0
 
@@ -130,47 +144,59 @@ def has_expired(expiry_ms: int, wall_ms: int) -> bool:
 
 
 def found_nothing(version: Sibling) -> bool:
-    """Whether it is the tombstone of a DEL that found nothing."""
+    """Returns whether the version is the tombstone of a `DEL` that found the key absent."""
     return version.tombstone and len(version.value) > len(DELETES_EARLIER)
 
 
 def deleted_stamp(siblings: Iterable[Sibling]) -> int:
-    """A DEL came after the members and fields with a smaller stamp."""
+    """Returns the stamp of the newest `DEL` tombstone, or 0 if there is none. Members with a smaller stamp count as deleted."""
     return max([each.stamp for each in siblings if each.tombstone and each.value], default=0)
 
 
 def cut_of_value(version: Sibling) -> int:
-    """The cut that a plain value or a tombstone is for the fields of a hash."""
+    """Returns the stamp from which the counters in a hash's fields begin anew because of this plain value or tombstone: its
+    cut.
+
+    That is the version's own stamp. The tombstone of a `DEL` that found nothing keeps the earlier cut instead.
+    """
     return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
 
 
 def base_tag(base: Sibling) -> bytes:
-    """The tag of contributions to a base."""
+    """Returns the tag with which increments name `base` as the value that they add to.
+
+    The tag has the dot of the base. The tombstone of a `DEL` that found nothing keeps the counter's earlier tag instead.
+    """
     if base.tombstone and found_nothing(base):
         return base.value[_CUT_TAG_BYTES:]
     return b"\1" + entries.pack(base.actor, base.counter)
 
 
 def cut_tag(cut: int) -> bytes:
-    """The tag of contributions that have no base."""
+    """Returns the tag of increments that count from zero, because they have no base value. `cut` is the time at which the
+    previous value ended, or 0.
+    """
     return b"\0" + cut.to_bytes(8, "big")
 
 
 def cut_in(tagged: bytes) -> int | None:
-    """The cut in a tag with an amount behind it; None if it names a base."""
+    """Returns the cut in the tag of a contribution, which is the time from which its counter began at zero.
+
+    Returns None if the tag names a base value instead.
+    """
     return int.from_bytes(tagged[1:_CUT_TAG_BYTES], "big") if tagged[:1] == b"\0" else None
 
 
 def amount_in(tagged: bytes) -> bytes:
-    """The amount behind a tag, as text."""
+    """Returns the amount of a contribution, which is the bytes behind its tag."""
     return tagged[_BASE_TAG_BYTES if tagged[0] else _CUT_TAG_BYTES :]
 
 
 def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
-    """The contributions that count: the last one of an actor includes those before it.
+    """Returns only the latest contribution of each actor, which includes the amounts of that actor's earlier contributions.
 
-    There may be several of an actor: a node that missed one still has the one before (V3), and if a client repeats an increment
-    of its session, two nodes may write it at different times.
+    An actor may have several. A node that has missed a change still has the previous contribution (V3). And if a client
+    repeats an increment of its session, two nodes may write it at different times.
     """
     if len(contributions) < 2:
         return contributions
@@ -183,7 +209,9 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
 
 
 def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """The stamp of the last DEL or expiry that the versions tell of."""
+    """Returns the stamp of the latest deletion or expiry of which the siblings have a trace. A counter that began after it
+    still counts.
+    """
     base = newest_of(siblings)
     register = register_of(siblings)
     ends = [stamp_at(cut_in(each.value) or 0) for each in siblings if each.content_type == CONTRIBUTION]
@@ -196,7 +224,9 @@ def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
 
 
 class VisibleValue:
-    """The visible value of a key at `wall_ms`, collections aside. `GET` shows it, and `INCR` adds to it."""
+    """Is the string or counter that a key shows at `wall_ms`, without regard to collections. `GET` shows it, and `INCR` adds
+    to it.
+    """
 
     __slots__ = ("base", "contributions", "expiry_ms", "is_alone", "tag")
 
@@ -248,7 +278,10 @@ class VisibleValue:
 
     @property
     def version(self) -> Sibling | None:
-        """The value as one version, with the dot of its newest part; None if the key is absent."""
+        """Returns the value as one version, with its increments and its expiry applied, or None if the key is absent.
+
+        The version has the dot of the newest increment, or of the base if there is no increment.
+        """
         base = self.base
         newest = _newest(self.contributions) if self.contributions else None
         if newest is None:
@@ -261,7 +294,7 @@ class VisibleValue:
 
     @property
     def number(self) -> Number:
-        """The sum of base and contributions; raises NotANumber."""
+        """Returns the sum of the base value and all increments. Raises NotANumber if the base is no number."""
         value = self.base.value if self.base is not None and not self.base.tombstone else None
         if not self.contributions:
             return 0 if value is None else number_of(value)
@@ -275,7 +308,7 @@ class VisibleValue:
 
 
 def number_of(text: bytes) -> Number:
-    """An integer or a decimal number, as Redis reads them; raises NotANumber."""
+    """Parses an integer or a decimal number as Redis does. Raises NotANumber for any other text."""
     try:
         if (
             len(text) <= _INTEGER_BYTES_MAX
@@ -289,7 +322,7 @@ def number_of(text: bytes) -> Number:
 
 
 def decimal_of(text: bytes) -> Decimal:
-    """A decimal number; raises NotANumber for any other text, and for infinity."""
+    """Parses a decimal number, and rounds it to 17 places. Raises NotANumber for any other text, and for infinity."""
     if len(text) > _TEXT_BYTES_MAX or not _DECIMAL.fullmatch(text):
         raise NotANumber(real=True)
     number = _exact.create_decimal(text.decode())
@@ -299,12 +332,15 @@ def decimal_of(text: bytes) -> Decimal:
 
 
 def add(a: Number, b: Number) -> Number:
-    """The exact sum, so that the order of the contributions does not matter."""
+    """Adds two numbers exactly, so that the order of a counter's contributions does not matter."""
     return a + b if isinstance(a, int) and isinstance(b, int) else _exact.add(Decimal(a), Decimal(b))
 
 
 def total_of(value: bytes | None, amounts: Sequence[bytes]) -> Number:
-    """The sum of a value, if there is one, and the amounts added to it, all as text; raises NotANumber."""
+    """Returns the sum of a base value and the amounts that were added to it, all given as text. A base of None counts as 0.
+
+    Raises NotANumber if a text is no number.
+    """
     total: Number = number_of(value) if value is not None else 0
     for amount in amounts:
         total = add(total, number_of(amount))
@@ -314,12 +350,12 @@ def total_of(value: bytes | None, amounts: Sequence[bytes]) -> Number:
 
 
 def amount_text(total: Number) -> bytes:
-    """The text of a number in a contribution."""
+    """Formats a number as a contribution stores it: in full, without an exponent."""
     return b"%d" % total if isinstance(total, int) else f"{total:f}".encode()
 
 
 def text_of(number: Number) -> bytes:
-    """The text of a number in Redis's replies: without exponent, and without zeros at the end."""
+    """Formats a number as Redis does in replies: without an exponent, and without zeros at the end of a fraction."""
     if isinstance(number, int):
         return b"%d" % number
     text = f"{number:.{FRACTION_DIGITS}f}".rstrip("0").rstrip(".")
@@ -331,12 +367,16 @@ class HasNumber(Protocol):
 
     @property
     def number(self) -> Number:
-        """Raises NotANumber."""
+        """Returns the present value as a number. Raises NotANumber if it is no number."""
         ...
 
 
 def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumber] = NotANumber) -> Number:
-    """The number after an increment. Raises `not_a_number` or NumberOverflow, in which case nothing may be written."""
+    """Returns the counter's value plus `amount`, without changing the counter.
+
+    Raises `not_a_number` if the value is not a number of the needed kind, and NumberOverflow if the sum is out of range. The
+    caller must then write nothing.
+    """
     try:
         before = counter.number
     except NotANumber as error:
@@ -353,8 +393,10 @@ def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumbe
 
 
 def with_contributions(version: Sibling, siblings: Sequence[Sibling]) -> tuple[Sibling, list[Sibling]]:
-    """(the version with its contributions and its expiry, the versions that this includes), to be written under a new dot
-    (V5)."""
+    """Returns the version with its increments and its expiry applied, and the siblings that were folded into that result.
+
+    The caller writes the result under a new dot, in place of those siblings (V5).
+    """
     tag = base_tag(version)
     contributions = [each for each in siblings if each.content_type == CONTRIBUTION and each.value.startswith(tag)]
     registers = [each for each in siblings if each.content_type == EXPIRY and each.stamp > version.stamp]

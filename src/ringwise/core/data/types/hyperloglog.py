@@ -59,7 +59,7 @@ EMPTY = _SPARSE
 
 
 def murmur64a(data: bytes) -> int:
-    """MurmurHash64A (Appleby) with Redis's seed."""
+    """Returns the MurmurHash64A (Appleby) of the data, with Redis's seed."""
     size = len(data)
     number = (_SEED ^ size * _FACTOR) & _MASK
     whole = size & ~7
@@ -74,7 +74,7 @@ def murmur64a(data: bytes) -> int:
 
 
 def of_elements(elements: Iterable[bytes]) -> bytes:
-    """The value that has only these elements."""
+    """Returns an encoded HyperLogLog to which only these elements were added."""
     runs: dict[int, int] = {}
     for element in elements:
         number = murmur64a(element)
@@ -87,7 +87,7 @@ def of_elements(elements: Iterable[bytes]) -> bytes:
 
 
 def union(values: Sequence[bytes]) -> bytes:
-    """The value that has the elements of all these."""
+    """Returns the encoded HyperLogLog that has the elements of all given HyperLogLogs."""
     if len(values) == 1:
         return values[0]
     runs: dict[int, int] = {}
@@ -109,8 +109,11 @@ def union(values: Sequence[bytes]) -> bytes:
 
 
 def _greatest(some: bytes, others: bytes) -> bytes:
-    """The greater of each pair of registers. All are compared at once, as the bytes of two long numbers: after the subtraction,
-    the top bit of a byte is 1 if the register of `some` is not less."""
+    """Returns the greater of each pair of registers, for two arrays with one byte for each register.
+
+    All pairs are compared at once, as the bytes of two long numbers. After the subtraction, the top bit of a byte is 1 if the
+    register of `some` is not less.
+    """
     a = int.from_bytes(some, "big")
     b = int.from_bytes(others, "big")
     not_less = ((a | _TOP_BITS) - b) & _TOP_BITS
@@ -119,7 +122,7 @@ def _greatest(some: bytes, others: bytes) -> bytes:
 
 
 def count(value: bytes) -> int:
-    """An estimate of how many different elements were added."""
+    """Returns an estimate of how many different elements were added to the HyperLogLog."""
     registers = _registers_of(value)
     frequencies = [registers.count(run) for run in range(RUN_BITS + 2)]
     total = REGISTERS * _tau((REGISTERS - frequencies[RUN_BITS + 1]) / REGISTERS)
@@ -135,7 +138,7 @@ def count(value: bytes) -> int:
 
 
 def _sigma(x: float) -> float:
-    """The share of registers that are 0 in the estimate (Ertl 2017)."""
+    """Computes the function sigma of Ertl 2017, which corrects the estimate for the share `x` of registers that are 0."""
     if x == 1.0:
         return inf
     y = 1.0
@@ -150,7 +153,9 @@ def _sigma(x: float) -> float:
 
 
 def _tau(x: float) -> float:
-    """The share of registers with the longest run in the estimate (Ertl 2017)."""
+    """Computes the function tau of Ertl 2017, which corrects the estimate for saturated registers. `x` is the share of the
+    other registers.
+    """
     if x in (0.0, 1.0):
         return 0.0
     y = 1.0
@@ -165,12 +170,12 @@ def _tau(x: float) -> float:
 
 
 def as_redis(value: bytes) -> bytes:
-    """The dense string of Redis, which `GET` shows, and which a redis-server accepts with `SET`."""
+    """Returns the HyperLogLog in Redis's dense encoding. `GET` shows this string, and a redis-server accepts it with `SET`."""
     return _REDIS_HEAD + _packed(_registers_of(value))
 
 
 def covers(value: bytes, other: bytes) -> bool:
-    """Whether the union with the other value changes nothing."""
+    """Returns whether merging the HyperLogLog `other` into `value` would change nothing."""
     if other[:1] == _DENSE:
         return union([value, other]) == value
     added = _runs_of(other).items()
@@ -182,7 +187,7 @@ def covers(value: bytes, other: bytes) -> bool:
 
 
 def from_redis(dense: bytes) -> bytes:
-    """The value in a string of `as_redis`."""
+    """Converts a HyperLogLog from Redis's dense encoding to Ringwise's own encoding. This is the reverse of `as_redis`."""
     value = _DENSE + dense[len(_REDIS_HEAD) :]
     registers = _registers_of(value)
     if REGISTERS - registers.count(0) > SPARSE_MAX:
@@ -191,14 +196,17 @@ def from_redis(dense: bytes) -> bytes:
 
 
 def is_redis_dense(text: bytes) -> bool:
-    """Whether a string is a valid HyperLogLog in the dense encoding of Redis."""
+    """Returns whether a string is a valid HyperLogLog in Redis's dense encoding."""
     packed = text[len(_REDIS_HEAD) :]
     is_whole = text.startswith(b"HYLL\0") and len(packed) == REGISTERS * 6 // 8
     return is_whole and max(_registers_of(_DENSE + packed)) <= RUN_BITS + 1
 
 
 def as_redis_dense(text: bytes) -> bytes | None:
-    """A HyperLogLog in either encoding of Redis, as `as_redis` shows it; None if the string is something else."""
+    """Converts a HyperLogLog in Redis's sparse or dense encoding to the dense string that `GET` shows.
+
+    Returns None if the text is no valid HyperLogLog.
+    """
     if not text.startswith(b"HYLL\1"):
         return _REDIS_HEAD + text[len(_REDIS_HEAD) :] if is_redis_dense(text) else None
     registers = bytearray()
@@ -219,7 +227,7 @@ def as_redis_dense(text: bytes) -> bytes | None:
 
 
 def is_valid(value: bytes) -> bool:
-    """Whether the bytes are a value in one of the two encodings."""
+    """Returns whether the bytes are a HyperLogLog in Ringwise's sparse or dense encoding."""
     if value[:1] == _DENSE:
         return len(value) == 1 + REGISTERS * 6 // 8
     is_sparse = value[:1] == _SPARSE and len(value) % _entries.size == 1
@@ -233,7 +241,7 @@ def _of_runs(runs: dict[int, int]) -> bytes:
 
 
 def _runs_of(value: bytes) -> dict[int, int]:
-    """The registers of a sparse value that are not 0."""
+    """Returns the registers of a sparse HyperLogLog that are not 0, as a map from index to run length."""
     return dict(_entries.iter_unpack(value[1:]))
 
 
@@ -245,13 +253,15 @@ def _spread(runs: dict[int, int]) -> bytes:
 
 
 def _packed(registers: bytes) -> bytes:
-    """Six bits for each register. Redis has register 0 in the lowest bits of the first byte: read from the end, that is the
-    order of base64."""
+    """Packs registers of one byte each into six bits each, as Redis does.
+
+    Redis has register 0 in the lowest bits of the first byte. Read from the end, that is the order of base64.
+    """
     return a2b_base64(registers[::-1].translate(_FROM_RUN))[::-1]
 
 
 def _registers_of(value: bytes) -> bytes:
-    """All registers, a byte each."""
+    """Unpacks a sparse or dense HyperLogLog into one byte for each register."""
     if value[:1] == _SPARSE:
         return _spread(_runs_of(value))
     return b2a_base64(value[:0:-1], newline=False).translate(_TO_RUN)[::-1]
@@ -261,14 +271,16 @@ def _registers_of(value: bytes) -> bytes:
 
 
 def unexpired(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
-    """The versions of a HyperLogLog that have not expired."""
+    """Returns the HyperLogLog versions among the siblings that no expiry and no `DEL` has ended."""
     versions = [each for each in siblings if each.content_type == ESTIMATE]
     expired_below = max(expired_stamp(siblings, wall_ms), deleted_below(siblings)) if versions else 0
     return [each for each in versions if each.stamp >= expired_below]
 
 
 def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """Their union as one version, with the value that `GET` shows; None if there are none."""
+    """Returns the union of the living HyperLogLog versions as one version, with the value that `GET` shows, or None if there
+    are none.
+    """
     versions = unexpired(siblings, wall_ms)
     if not versions:
         return None
@@ -279,7 +291,11 @@ def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
 
 
 def replaced_versions(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
-    """The versions that a write covers: all but the present expiry, the last DEL, and marks, in which other types keep a cut."""
+    """Returns the siblings that a new write of the HyperLogLog replaces.
+
+    These are all siblings except an expiry that has not passed, the tombstone of the last `DEL`, and member tombstones, which
+    other types still need.
+    """
     deleted = deleted_below(siblings)
     return [
         each

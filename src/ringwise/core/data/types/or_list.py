@@ -34,9 +34,8 @@ EDITED = 1
 _PATH_BYTES, _TAG_BYTES = 9, 8
 _MIDDLE = 1 << 8 * _PATH_BYTES - 1
 _ENTRY_BYTES = len(entry_of(b"", b""))  # beside its position and its element
-_HEAD = entry_of(
-    bytes(_PATH_BYTES + _TAG_BYTES), b""
-)  # of a pushed entry: the length of its position, this, and one byte
+# The value of a pushed entry begins with the length of its position, the position, and one more byte.
+_HEAD = entry_of(bytes(_PATH_BYTES + _TAG_BYTES), b"")
 _LENGTH = _HEAD[: _ENTRY_BYTES - 1]
 _BEFORE_ELEMENT = _HEAD[-1:]
 _ELEMENT_AT = len(_HEAD)
@@ -46,11 +45,15 @@ _NONE: Mapping[Position, Row] = {}
 
 
 class Elements:
-    """The elements of one state of a list, from the left. It never changes."""
+    """Is an immutable view of the elements of a list, from left to right.
+
+    Each element is stored in an *entry*, which is a version that has the element's position and its bytes.
+    """
 
     __slots__ = ("_fields", "_has_concurrent", "_others", "_rows", "size")
     kind: ClassVar[Kind] = LIST
-    name_in: ClassVar[itemgetter[slice] | None] = None  # of a value, if entries without flags may share their position
+    # Gets the position from an entry's value. It is set only if entries without flags may share their position.
+    name_in: ClassVar[itemgetter[slice] | None] = None
 
     def __init__(
         self,
@@ -59,8 +62,11 @@ class Elements:
         others: Sequence[Sibling],
         fields: Fields | None = None,
     ) -> None:
-        """`has_concurrent`: a position may have several versions. Without `fields`, the `others` versions of the key are empty
-        member tombstones, and expiries that have not passed."""
+        """Wraps the rows of a list. `has_concurrent` says that a position may have several versions.
+
+        `others` are the key's versions that are no entries. Unless `fields` is given, they must be only empty member
+        tombstones, and expiries that have not passed.
+        """
         self._rows = rows
         self.size = rows.size
         self._has_concurrent = has_concurrent
@@ -69,7 +75,9 @@ class Elements:
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> Self | None:
-        """Empty if the key is absent; None if it is of another kind."""
+        """Returns the list in a record as it is at `wall_ms`. The list is empty if the key is absent. Returns None if the key
+        has another type.
+        """
         # hot path
         others: Sequence[Sibling]
         if (indexed := as_indexed(record)) is None:
@@ -97,7 +105,10 @@ class Elements:
 
     @classmethod
     def _by_fields(cls, record: bytes, wall_ms: int) -> Self | None:
-        """The same for any record."""
+        """Returns the list in a record by the general, slower way, which handles expiries, deletions and concurrent versions.
+
+        Returns None if the key has another type.
+        """
         if not versions.allows_type(cls.kind.entry, record, wall_ms):
             return None
         fields = versions.fields_in(cls.kind, record, wall_ms)
@@ -118,7 +129,9 @@ class Elements:
         return self._rows.entries(0, self.size)
 
     def as_tree(self) -> ListRows:
-        """Returns the rows in a tree. If it has to make one, that has only the entry of each position."""
+        """Returns the rows of the list as a tree. If the tree has to be built, it gets only the visible entry of each
+        position.
+        """
         if isinstance(self._rows, ListRows):
             return self._rows
         return ListRows.of({position_of(each): (each,) for each in self.each_entry()}, Snapshot())
@@ -133,33 +146,37 @@ class Elements:
         return [element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self.entries(start, end)]
 
     def each_between(self, start: int, end: int) -> Iterator[bytes]:
-        """The same, one by one."""
+        """Returns an iterator over the elements from index `start` up to, but not including, `end`."""
         return (element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self._rows.entries(start, end))
 
     def last(self, left: bool) -> Sibling:
-        """The entry at an end of a list that is not empty."""
+        """Returns the entry at the left or the right end of the list, which must not be empty."""
         return self._rows.entry(0 if left else self.size - 1)
 
     def end(self, left: bool) -> tuple[Position, bytes] | None:
-        """The position and the element at an end."""
+        """Returns the position and the element at the left or the right end of the list, or None if the list is empty."""
         return (position_of(last := self.last(left)), element_of(last)) if self.size else None
 
     def index_of(self, position: Position) -> int:
-        """How many elements are before a position."""
+        """Returns how many elements come before this position."""
         return self._rows.count_before(position)
 
     def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
-        """The entries of an element from one index to another, with their indexes. C passes over most of the others."""
+        """Yields the index and the entry of each occurrence of `element`, from index `start` up to `end`.
+
+        A search in C skips most other entries.
+        """
         ending = _BEFORE_ELEMENT + element
         for each in self._rows.entries(start, end, backwards, ending):
             if each.value.endswith(ending) and element_of(each) == element:
                 yield self.index_of(position_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """(the versions beside its entries that a change writes, all that it replaces).
+        """Returns what a change of the list writes beside its new entries, and all versions that the change replaces.
 
-        A removal leaves a member tombstone, because the greatest stamp must not fall. A later list under this key begins
-        without an expiry.
+        `adds` says whether the change adds entries, and `removed` has the entries that it removes. A change that only removes
+        writes a member tombstone, because the record's greatest stamp must not fall. If it empties the list, it also replaces
+        the expiry, so that a later list under this key begins without one.
         """
         # hot path
         fields = self._fields
@@ -190,20 +207,30 @@ def element_of(entry: Sibling) -> bytes:
 
 
 def span(start: int, stop: int, size: int) -> tuple[int, int]:
-    """The first index and the one behind the last, of a range as Redis writes it."""
+    """Converts a Redis range, whose indexes are inclusive and may be negative, to (first index, last index + 1) in a list of
+    `size` elements.
+    """
     first = min(size, max(0, start + size if start < 0 else start))
     return first, max(first, min(size, 1 + (stop + size if stop < 0 else stop)))
 
 
 def tag_of(writer: bytes, stamp: int) -> bytes:
-    """Its last byte is not 0, so different positions are different fractions."""
+    """Returns the 8 bytes that end the positions of one write, so that concurrent pushes get different positions.
+
+    The last byte is never 0, so different positions are different fractions.
+    """
     return (xxh3_64_intdigest(writer + stamp.to_bytes(8, "big")) | 1).to_bytes(_TAG_BYTES, "big")
 
 
 def pushed(
     end: Sibling | None, left: bool, stamp: int, tag: bytes, elements: Iterable[bytes]
 ) -> list[tuple[str, bytes]]:
-    """New entries that lead away from the one at an end of a list; None if it is empty."""
+    """Returns the content type and the value of a new entry for each element that is pushed at the left or the right end of a
+    list.
+
+    `end` is the present entry at that end, or None if the list is empty. The new positions come from `stamp`, and lie beyond
+    that entry.
+    """
     # hot path
     sign = -1 if left else 1
     tag = tag + _BEFORE_ELEMENT
@@ -217,7 +244,10 @@ def pushed(
 
 
 def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
-    """A position between two neighbours. It is close to the newer one, so a run of insertions finds room for long."""
+    """Returns a new position between two neighbouring entries.
+
+    The position is close to the newer entry, so that a long run of insertions keeps finding room.
+    """
     size = _PATH_BYTES
     low = position_of(lower)
     high = position_of(upper)
@@ -229,7 +259,9 @@ def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
 
 
 def is_position(position: bytes, flags: int) -> bool:
-    """Whether a node can have made it for an entry with these flags, so that there is room on both sides."""
+    """Returns whether a node can have made this position for an entry with these flags. A valid position leaves room on both
+    sides.
+    """
     is_far = abs(_path(position, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
     longer = len(position) - _PATH_BYTES - _TAG_BYTES
     return (longer >= 0 if flags else not longer) and position[-1] != 0 and not is_far

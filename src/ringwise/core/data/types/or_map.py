@@ -58,7 +58,7 @@ from ringwise.core.hybrid_clock import stamp_at
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """A type, and the content types of its versions."""
+    """Describes a collection type by its names, and by the content types of its versions."""
 
     name: str  # in the reply of TYPE
     entry: str
@@ -70,7 +70,7 @@ class Kind(msgspec.Struct, frozen=True):
 HASH = Kind("hash", "\0h", "\0hc", "\0hg", "hash")
 SORTED = Kind("zset", "\0z", "\0zc", "\0zg", "sorted set")
 LIST = Kind("list", "\0l", "\0lc", "\0lg", "list")  # it has only entries (or_list.py)
-STREAM = Kind("stream", "\0x", "\0xc", "\0xg", "stream")  # the same (or_stream.py)
+STREAM = Kind("stream", "\0x", "\0xc", "\0xg", "stream")  # it has only entries (or_stream.py)
 KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST, STREAM)}
 # By the content type of a collection: the content types in its record, if the key has nothing of another type.
 ROLES = {
@@ -95,12 +95,12 @@ Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, 
 
 
 def pack_field(field: bytes, rest: bytes = b"") -> bytes:
-    """The value of a version: the name of its field, and `rest`."""
+    """Returns the value of a version that belongs to a field: the length of the field's name, the name, and `rest`."""
     return _length.pack(len(field)) + field + rest
 
 
 def unpack_field(value: bytes) -> tuple[bytes, bytes]:
-    """(field, rest) in the value of a version."""
+    """Splits the value of a version into the name of its field and the remaining bytes."""
     end = _LENGTH_BYTES + int.from_bytes(value[:_LENGTH_BYTES], "big")
     return value[_LENGTH_BYTES:end], value[end:]
 
@@ -110,7 +110,10 @@ def amount_of(contribution: Sibling) -> Payload:
 
 
 def cut_of(contribution: Sibling) -> int | None:
-    """None if it names a base."""
+    """Returns the cut of a field's contribution, which is the stamp from which its counter began at zero.
+
+    Returns None if the contribution adds to an entry instead.
+    """
     # hot path
     value = contribution.value
     at = _LENGTH_BYTES + _length.unpack_from(value)[0]
@@ -118,12 +121,15 @@ def cut_of(contribution: Sibling) -> int | None:
 
 
 def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
-    """The value of a new entry, which covers the versions of `field`."""
+    """Returns the value of a new entry that sets the field `name` to `payload`.
+
+    `field` is the field's previous state. The entry notes whether that state was ever incremented.
+    """
     return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
 
 
 def expiry_value(name: bytes, expiry_ms: int) -> bytes:
-    """The value of a new expiry of a field. 0: never."""
+    """Returns the value of a version that sets the expiry of the field `name`. An `expiry_ms` of 0 means never."""
     return pack_field(name, expiry_ms.to_bytes(_TIME_BYTES))
 
 
@@ -140,14 +146,16 @@ def score_from(payload: Payload) -> float:
 
 
 def score_in(entry: Sibling) -> float:
-    """The score in an entry of a sorted set."""
+    """Returns the score in an entry of a sorted set."""
     score: float = _double.unpack_from(entry.value, -_SCORE_BYTES)[0]
     return score
 
 
 def score_in_row(versions: Sequence[Sibling]) -> float | None:
-    """The score of a member of a sorted set whose key has no later cut; None if it does not exist. Its versions, of which it has
-    some, are in their order."""
+    """Returns the score of a sorted set's member from its versions, or None if the member is removed.
+
+    The versions must be sorted, and there must be at least one. No deletion or expiry of the whole key may affect them.
+    """
     # hot path
     scores: list[float] = []
     base = tag = actor = None
@@ -175,7 +183,11 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
 
 
 def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
-    """Of a sorted set with one entry for each member, in which nothing has ended; None for any other key."""
+    """Returns the scores of a sorted set by member, if each member has exactly one entry, and nothing was deleted or has
+    expired.
+
+    Returns None for any other key, which needs the general way of `Fields`.
+    """
     # hot path
     role = SORTED.entry
     found = {
@@ -193,12 +205,18 @@ def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float
 
 
 class Field:
-    """A field of a hash, or a member of a sorted set."""
+    """Is the state of one field of a hash, or of one member of a sorted set, as computed from its versions.
+
+    `base` is its newest entry, and `counted` has the increments that add to that entry.
+    """
 
     __slots__ = ("_contributions", "_kind", "base", "counted", "ended", "expiry_ms", "tag", "versions")
 
     def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int, wall_ms: int = 0) -> None:
-        """`cut`: that of the key."""
+        """Computes the field's state at `wall_ms` from its versions.
+
+        `cut` is the stamp of the whole key's last deletion or expiry. Counters that began before it do not count.
+        """
         # hot path
         self._kind = kind
         self.versions = versions
@@ -237,7 +255,11 @@ class Field:
             self._apply(expiry, added, cut, wall_ms)
 
     def _apply(self, expiry: Sibling, added: list[Sibling], cut: int, wall_ms: int) -> None:
-        """A counter that has begun after the expiry, without having seen the field, shows that the time has come."""
+        """Applies the field's newest expiry: notes its time, or ends the field if that time has passed. An expiry older than
+        the value is ignored.
+
+        A counter that has begun after the expiry, without having seen the field, also shows that the time has passed.
+        """
         if self.base is not None:
             applies = age_key(expiry) > age_key(self.base)
         else:
@@ -260,7 +282,7 @@ class Field:
         return [each for each in self.versions if each.content_type == FIELD_EXPIRY]
 
     def of_actor(self, actor: bytes) -> list[Sibling]:
-        """The contributions of one actor to the present base."""
+        """Returns the increments of one actor that add to the field's present base value."""
         return [each for each in self._contributions if each.actor == actor]
 
     @property
@@ -269,7 +291,10 @@ class Field:
 
     @property
     def was_added_to(self) -> bool:
-        """Whether some node may still have a contribution to this field, so that its removal has to leave a cut."""
+        """Returns whether the field was ever incremented.
+
+        Some node may then still have an increment of the field, so a removal has to leave a version behind.
+        """
         entry = self._kind.entry
         return any(
             unpack_field(each.value)[1][:1] == _ADDED_TO
@@ -280,12 +305,12 @@ class Field:
 
     @property
     def payload(self) -> Payload | None:
-        """The payload of the newest entry."""
+        """Returns the stored value or score of the field's newest entry, without increments, or None if it has no entry."""
         return unpack_field(self.base.value)[1][1:] if self.base is not None else None
 
     @property
     def number(self) -> Number:
-        """In a hash: the sum of value and contributions; raises NotANumber."""
+        """Returns the value of a hash field plus its increments. Raises NotANumber if the value is no number."""
         return counters.total_of(self.payload, [amount_of(each) for each in self.counted])
 
     @property
@@ -302,7 +327,9 @@ class Field:
 
 
 def sum_of_scores(scores: Sequence[float]) -> float:
-    """The exact sum, rounded once, so that the order does not matter. As in Redis, infinities that cancel are 0."""
+    """Returns the exact sum of the scores, rounded once, so that their order does not matter. As in Redis, opposite
+    infinities give 0.
+    """
     if len(scores) == 1:
         return scores[0]
     if sum(map(abs, scores)) < _FAR_FROM_OVERFLOW:
@@ -321,13 +348,13 @@ def sum_of_scores(scores: Sequence[float]) -> float:
 
 
 class FieldRows(Rows, Protocol):
-    """A large hash or sorted set."""
+    """Is a large hash or sorted set, with its versions indexed by field."""
 
     @property
     def kind(self) -> Kind | None: ...
     @property
     def removed(self) -> Sized:
-        """Fields that do not exist, but of which a removal has left versions."""
+        """Returns the fields that were removed, but of which the collection still has versions."""
         ...
 
     @property
@@ -340,14 +367,15 @@ class FieldRows(Rows, Protocol):
     def living_names(self, wall_ms: int) -> list[bytes]: ...
 
     def in_order(self) -> Sequence[ScoredMember]:
-        """Of a sorted set."""
+        """Returns the members of a sorted set in the order of their scores."""
         ...
 
 
 class Fields(Members):
-    """The fields of a hash, or the members of a sorted set, at `wall_ms`.
+    """Is a view of the fields of a hash, or of the members of a sorted set, as they are at `wall_ms`.
 
-    Most fields have a single version, an entry. Such a *simple* field is read without a `Field`, since collections have many.
+    Most fields have a single version, an entry. Such a *simple* field is read without making a `Field`, because collections
+    have many.
     """
 
     __slots__ = ("_rows", "_wall_ms", "kind")
@@ -397,7 +425,9 @@ class Fields(Members):
             self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
 
     def _is_void(self, version: Sibling) -> bool:
-        """Contributions with a cut below that of the key do not count."""
+        """Returns whether the version is an increment that no longer counts, because its counter began before the key's last
+        deletion or expiry.
+        """
         if version.content_type != self.kind.contribution:
             return False
         cut = cut_in(unpack_field(version.value)[1])
@@ -405,7 +435,11 @@ class Fields(Members):
 
     @classmethod
     def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind
-        """The same for a large collection, without a look at its fields; None if some of their versions do not count."""
+        """Returns a view of the fields of a large collection, without reading the fields.
+
+        Returns None if a deletion or an expiry of the key may have ended some of their versions, or if the key also has
+        another type.
+        """
         fields = super().of_rows(rows, wall_ms)
         if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
             return None
@@ -421,7 +455,7 @@ class Fields(Members):
         return Field(self.kind, self.by_name.get(name, ()), self.cut, self._wall_ms)
 
     def replaced_by(self, name: bytes, payload: Payload) -> tuple[bytes, Sequence[Sibling]]:
-        """(value of a new entry for a field, the versions that it has to cover)."""
+        """Returns the value of a new entry that sets the field `name` to `payload`, and the versions that this entry replaces."""
         versions = self.by_name.get(name, ())
         if not versions or (
             self._is_simple(versions) and versions[0].value.startswith(_PLAIN, _LENGTH_BYTES + len(name))
@@ -433,7 +467,7 @@ class Fields(Members):
         return len(versions) == 1 and versions[0].content_type == self.kind.entry
 
     def exists(self) -> bool:
-        """Whether the collection has any field. It reads no page."""
+        """Returns whether the collection has any field. This reads no page."""
         if (rows := self._rows) is None:
             return any(map(self._is_simple, self.by_name.values())) or any(True for _ in self)
         if 0 < rows.totals.last_expiry_ms <= self._wall_ms:
@@ -442,19 +476,26 @@ class Fields(Members):
 
     @property
     def count(self) -> int:
-        """How many fields it has."""
+        """Returns how many fields exist, without the removed and the expired fields."""
         if (rows := self._rows) is None:
             return sum(1 for _ in self)
         return len(rows.rows) - len(rows.removed) - (rows.totals.last_expiry_ms and rows.count_expired(self._wall_ms))
 
     def unexpired(self) -> tuple[ExpiryIndex, int] | None:
-        """Of a large hash whose fields expire: its index, and the rank of the first field there that still exists."""
+        """Returns the expiry index of a large hash, and the rank in that index of the first field that has not expired.
+
+        Returns None if the hash is small, or has no expiry index.
+        """
         rows = self._rows
         return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
 
     def few_names(self, wanted: float = inf) -> list[bytes] | None:
-        """The names of all fields, in the order of the rows, if these are fewer than the absent fields that a walk would pass
-        before it has found the `wanted` number. Otherwise None. In a command, it may pause (B6)."""
+        """Returns the names of all existing fields of a large collection, if listing them is cheaper than walking past the
+        absent fields.
+
+        Otherwise it returns None. `wanted` is the number of fields after which the caller's walk would stop. The names are in
+        the order of the rows. In a command, the call may pause (B6).
+        """
         rows = self._rows
         if rows is None or not (rows.totals.last_expiry_ms or rows.removed):
             return None
@@ -465,18 +506,26 @@ class Fields(Members):
         return rows.living_names(self._wall_ms) if count < passed and fits else None
 
     def candidates(self) -> Iterable[tuple[bytes, Sequence[Sibling]]]:
-        """The items of `by_name`, without the absent fields if these are most. Only the call may pause, not the iteration."""
+        """Returns the name and the versions of each field that may exist. Absent fields are left out only if they are the
+        majority.
+
+        The call may pause, but the iteration does not.
+        """
         names = self.few_names()
         return self.by_name.items() if names is None else ((name, self.by_name[name]) for name in names)
 
     def last_expiry_ms(self) -> int:
-        """No field has a later one; 0 if none has any."""
+        """Returns a time after which no field expires, or 0 if no field has an expiry."""
         if self._rows is not None:
             return self._rows.totals.last_expiry_ms
         return max([Field(self.kind, row, self.cut).expiry_ms for row in self.by_name.values() if row[1:]], default=0)
 
     def copied(self, name: bytes, versions: Sequence[Sibling]) -> Sequence[tuple[str, bytes]]:
-        """Returns the content types and values of new versions that show the same as these. An expiry follows its entry."""
+        """Returns the content type and the value of the new versions that copy one field to another key.
+
+        These are one entry with the field's present value, followed by its expiry if it has one. An absent field gives no
+        versions.
+        """
         if self.kind is SORTED:
             score = self._score_in(name, versions)
             return () if score is None else [(SORTED.entry, pack_field(name, _PLAIN + score_bytes(score)))]
@@ -486,7 +535,7 @@ class Fields(Members):
         return [entry, (FIELD_EXPIRY, expiry_value(name, field.expiry_ms))] if field.expiry_ms else [entry]
 
     def __iter__(self) -> Iterator[bytes]:
-        """The names of its fields."""
+        """Iterates over the names of the fields that exist."""
         return (
             name
             for name, versions in (self.by_name.items() if self._rows is None else self.candidates())
@@ -494,7 +543,7 @@ class Fields(Members):
         )
 
     def score(self, name: bytes) -> float | None:
-        """The score of a member in a sorted set."""
+        """Returns the score of a sorted set's member, or None if the member is absent."""
         versions = self.by_name.get(name)
         return None if versions is None else self._score_in(name, versions)
 
@@ -514,15 +563,17 @@ class Fields(Members):
 
     @property
     def in_order(self) -> Sequence[ScoredMember] | None:
-        """Of a sorted set; None if it has no index."""
+        """Returns the members of a large sorted set in the order of their scores, or None if the set has no such index."""
         return self._rows.in_order() if self._rows is not None else None
 
     def values(self) -> Mapping[bytes, bytes]:
-        """The values of all fields in a hash."""
+        """Returns a mapping from each field of a hash to its value. For a large hash, values are computed when they are read."""
         return self._mapping(self._value_in)
 
     def scores(self) -> Mapping[bytes, float]:
-        """The scores of all members in a sorted set."""
+        """Returns a mapping from each member of a sorted set to its score. For a large set, scores are computed when they are
+        read.
+        """
         return self._mapping(self._score_in)
 
     def _mapping(self, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> Mapping[bytes, V]:
@@ -531,7 +582,7 @@ class Fields(Members):
         return {name: value for name, row in self.by_name.items() if (value := read(name, row)) is not None}
 
     def newest(self) -> Sibling | None:
-        """The newest version that counts."""
+        """Returns the newest entry or increment that contributes to an existing field, or None if there is no field."""
         shown: list[Sibling] = []
         for name, versions in self.by_name.items():
             if self._is_simple(versions):
@@ -572,7 +623,7 @@ class LazyMapping(Mapping[bytes, V]):
         return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
 
     def pairs(self) -> Iterator[tuple[bytes, V]]:
-        """As `items`, one by one."""
+        """Returns an iterator over (name, value) of the existing fields. Unlike `items`, it does not load them all at once."""
         read = self._read
         rows = self.fields.candidates()
         return ((name, value) for name, row in rows if (value := read(name, row)) is not None)
@@ -585,7 +636,9 @@ class LazyMapping(Mapping[bytes, V]):
 
 
 def as_text(kind: Kind, version: Sibling) -> bytes:
-    """A version as `ringwise explain` shows it: `field = value`, `field: amount`, or an element."""
+    """Formats a version as `ringwise explain` shows it: `field = value`, `field: amount`, the bare name of a field, or a
+    list's element.
+    """
     name, rest = unpack_field(version.value)
     if kind is LIST:
         return rest[1:]
@@ -597,7 +650,9 @@ def as_text(kind: Kind, version: Sibling) -> bytes:
 
 
 def as_version(kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """The collection as one version, without its fields; None if it has none."""
+    """Returns one version that stands for the whole collection, with its type, expiry and newest dot, or None if it has no
+    fields.
+    """
     newest = Fields(kind, siblings, wall_ms).newest()
     if newest is None:
         return None

@@ -42,19 +42,19 @@ class Rows(Protocol):
     def rows(self) -> Mapping[bytes, Sequence[Sibling]]: ...
     @property
     def others(self) -> Sequence[Sibling]:
-        """The versions that belong to no member or field."""
+        """Returns the versions that belong to no member or field, such as expiries and member tombstones."""
         ...
 
     @property
     def totals(self) -> Limits: ...
     @property
     def bodies(self) -> Sequence[object]:
-        """Empty unless the key has members of several types."""
+        """Returns one collection for each type if the key has members of several types, and otherwise nothing."""
         ...
 
 
 class Limits(Protocol):
-    """What is known of all rows without a look at them."""
+    """Has the bounds that are known for all rows of a collection without reading them."""
 
     size: int  # in bytes
     oldest_stamp: int  # no row has a smaller one
@@ -64,7 +64,7 @@ class Limits(Protocol):
 
 
 class Members:
-    """The members of a set at `wall_ms`, and the versions of the key that belong to none."""
+    """Is a view of the members of a set at `wall_ms`, together with the key's versions that belong to no member."""
 
     __slots__ = ("by_name", "cut", "obsolete", "registers", "tombstones")
 
@@ -91,7 +91,9 @@ class Members:
             self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
 
     def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
-        """A DEL also deletes earlier members that it has not seen."""
+        """Removes from `by_name` the versions that are older than the last `DEL`, which also deletes members that it has not
+        seen.
+        """
         if stamp := deleted_below([*self.obsolete, *self.tombstones]):
             self._drop(by_name, lambda version: version.stamp < stamp)
 
@@ -108,8 +110,10 @@ class Members:
 
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
-        """The same for a large collection, without a look at its members; None if some of them have expired or were deleted, or
-        the key has another type, too."""
+        """Returns a view of the members of a large collection, without reading the members.
+
+        Returns None if a deletion or an expiry of the key may have ended some members, or if the key also has another type.
+        """
         # hot path
         members = _new(cls)
         members.by_name = rows.rows
@@ -134,8 +138,12 @@ class Members:
         return members if ended <= rows.totals.oldest_stamp and not rows.bodies else None
 
     def new_tombstone(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """(a version that keeps the cut and the last DEL, the member tombstones that it replaces); nothing if a member
-        tombstone has them already."""
+        """Returns the member tombstone that a write has to add, as a list of (content type, value), and the member tombstones
+        that it replaces.
+
+        The tombstone preserves the stamp of the last `DEL`, and `cut`, the stamp before which increments do not count. Both
+        lists are empty if nothing new has to be preserved, unless `always` is set.
+        """
         tombstones = self.tombstones
         if not (cut or self.obsolete or always):
             return [], []
@@ -148,21 +156,28 @@ class Members:
         return [(MEMBER_TOMBSTONE, value)], tombstones
 
     def expiries(self) -> list[Sibling]:
-        """The registers that have not passed. One that has goes only with the members that it has ended, or they are back."""
+        """Returns the key's expiry versions that are still in force.
+
+        An expiry that has passed is left out. It may be removed only together with the members that it has ended, or they
+        would come back.
+        """
         return [each for each in self.registers if each not in self.obsolete]
 
     def exists(self) -> bool:
-        """Whether the set has any member."""
+        """Returns whether the set has any member."""
         return bool(self.by_name)
 
 
 def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int) -> list[Sibling]:
-    """The registers that have passed; all if the collection does not exist, since the next one begins without an expiry."""
+    """Returns the expiry versions that the next write should remove: those that have passed.
+
+    If the collection does not exist, it returns all of them, because the next collection begins without an expiry.
+    """
     return [each for each in registers if not exists or has_expired(each.expiry_ms, wall_ms)]
 
 
 def expired_stamp(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Members and fields with a smaller stamp have expired."""
+    """Returns the stamp below which members and fields have expired with their key by `wall_ms`, or 0 if no expiry has passed."""
     stamp = 0
     for each in siblings:
         if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms) and not is_overruled(each, siblings):
@@ -171,7 +186,10 @@ def expired_stamp(siblings: Sequence[Sibling], wall_ms: int) -> int:
 
 
 def is_overruled(register: Sibling, siblings: Sequence[Sibling]) -> bool:
-    """Returns whether a newer register counts instead. Those of releases up to 0.6.0 have no origin, and overrule none."""
+    """Returns whether a newer `EXPIRE` or `PERSIST` of the same collection counts instead of the expiry `register`.
+
+    Expiries from releases up to 0.6.0 do not say to which collection they belong, and overrule no other expiry.
+    """
     for each in siblings:
         if (
             each.content_type == EXPIRY
@@ -188,25 +206,31 @@ def _end_of(register: Sibling) -> int:
 
 
 def cut_of_tombstone(tombstone: Sibling) -> int:
-    """The cut that a hash or a sorted set keeps in a member tombstone (core/data/types/or_map.py), or 0."""
+    """Returns the cut in a member tombstone, or 0. Increments of fields that began before this stamp do not count (or_map.py)."""
     return int.from_bytes(tombstone.value[:_STAMP_BYTES], "big")
 
 
 def deleted_below(siblings: Sequence[Sibling]) -> int:
-    """The stamp of the last DEL, from its tombstone or from a member tombstone; or 0."""
+    """Returns the stamp of the key's last `DEL`, as its tombstone or a member tombstone has it, or 0. Older members count as
+    deleted.
+    """
     kept = [int.from_bytes(each.value[_DELETED], "big") for each in siblings if each.content_type == MEMBER_TOMBSTONE]
     return max([deleted_stamp(siblings), *kept])
 
 
 def agreed_time(siblings: Sequence[Sibling]) -> int:
-    """The wall milliseconds up to which the fields of a linearizable hash have expired; or 0."""
+    """Returns the wall milliseconds up to which the owners agree that the fields of a linearizable hash have expired, or 0."""
     return max(
         [int.from_bytes(each.value[_AGREED]) for each in siblings if each.content_type == MEMBER_TOMBSTONE], default=0
     )
 
 
 def tombstone_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 0) -> bytes:
-    """The value of a member tombstone in the place of these versions."""
+    """Returns the value of a member tombstone that takes the place of the versions `replaced`.
+
+    It preserves their last `DEL`, their greatest cut and their latest agreed time. `cut` and `agreed_ms` can raise the last
+    two.
+    """
     cut = max([cut, *(cut_of_tombstone(each) for each in replaced if each.content_type == MEMBER_TOMBSTONE)])
     for each in replaced:
         if each.content_type == MEMBER_TOMBSTONE and each.value[_AGREED]:
@@ -217,14 +241,16 @@ def tombstone_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 
 
 
 def tombstone_of(cut: int, deleted: int) -> bytes:
-    """The value of a member tombstone with these stamps."""
+    """Encodes the value of a member tombstone from the cut of its counters and the stamp of the last `DEL`. Either may be 0."""
     if deleted:
         return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
     return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""
 
 
 def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """The set as one version, without its members; None if it has none."""
+    """Returns one version that stands for the whole set, with its type, expiry and newest dot, or None if the set has no
+    members.
+    """
     members = Members(siblings, wall_ms).by_name
     if not members:
         return None

@@ -51,9 +51,9 @@ _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits 
 
 
 class Stream(Elements):
-    """One state of a stream. Its elements are all its rows, so it has none only if the key is absent.
+    """Is an immutable view of a stream. Its sorted rows are its consumers, groups, pending entries, entries and head.
 
-    `consumers`, `pending` and `page` pause if they are long (B6).
+    So it has no rows only if the key is absent. `consumers`, `pending` and `page` pause if they take long (B6).
     """
 
     __slots__ = ("_record",)
@@ -68,26 +68,28 @@ class Stream(Elements):
         return found
 
     def rank(self, start: bytes) -> int:
-        """How many rows are before these bytes."""
+        """Returns how many rows sort before the prefix `start`."""
         return self._rows.count_before(start[len(rows.NAME_LENGTH) :])
 
     def count(self, start: bytes) -> int:
-        """How many rows begin with these bytes."""
+        """Returns how many rows begin with the prefix `start`."""
         return self.rank(start + BEYOND) - self.rank(start)
 
     def rows(self, low: bytes, high: bytes, backwards: bool = False) -> Iterator[Sibling]:
-        """The rows from one beginning to another."""
+        """Returns an iterator over the rows from the prefix `low` to the prefix `high`, both included."""
         return self._rows.entries(self.rank(low), self.rank(high + BEYOND), backwards)
 
     def row(self, start: bytes) -> Sibling | None:
-        """The first one that begins with these bytes."""
+        """Returns the first row that begins with the prefix `start`, or None if there is none."""
         at = self.rank(start)
         return row if at < self.size and (row := self._rows.entry(at)).value.startswith(start) else None
 
     # -- entries
 
     def head_row(self) -> Sibling | None:
-        """A DEL or an expiry at the same time may have left a stream without one."""
+        """Returns the row that has the stream's last id and counts, or None. A concurrent `DEL` or expiry may have removed
+        that row.
+        """
         return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
 
     def head(self) -> Head:
@@ -111,7 +113,10 @@ class Stream(Elements):
         return self.rows(ENTRIES + id_ + BEYOND, ENTRIES)
 
     def counted(self, low: bytes, high: Id, most: int, backwards: bool = False) -> tuple[int, Iterator[Sibling]]:
-        """As `page` of `between_ids`, but it tells how many entries there are, and reads them one by one."""
+        """Returns the number of entries with ids from `low` to `high`, and an iterator over them.
+
+        A positive `most` limits their number, except that entries with the same id are never separated.
+        """
         start = self.rank(ENTRIES + low)
         end = self.rank(ENTRIES + high + BEYOND)
         if 0 < most < end - start and backwards:
@@ -121,10 +126,11 @@ class Stream(Elements):
         return max(0, end - start), self._rows.entries(start, end, backwards)
 
     def first_id(self) -> Id:
-        """This and the next are 0-0 if there is no entry."""
+        """Returns the id of the first entry, or 0-0 if the stream has no entry."""
         return row.value[ENTRY_ID] if (row := self.row(ENTRIES)) else LEAST_ID
 
     def last_id(self) -> Id:
+        """Returns the id of the last entry, or 0-0 if the stream has no entry."""
         return row.value[ENTRY_ID] if (row := next(self.between_ids(backwards=True), None)) else LEAST_ID
 
     # -- groups
@@ -133,7 +139,11 @@ class Stream(Elements):
         return self.group_of(row) if (row := self.row(rows.group_name(name))) else None
 
     def group_of(self, row: Sibling) -> Group:
-        """After concurrent reads, it has delivered what any of them has."""
+        """Decodes the consumer group in a row.
+
+        If the row has concurrent versions, the group gets the cursors of all, so an entry counts as delivered if any version
+        has delivered it.
+        """
         group = rows.group_in(row.value)
         if len(concurrent := self.versions_of(row)) == 1:
             return group
@@ -163,7 +173,10 @@ class Stream(Elements):
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def _pending_with(self, section: bytes, ids: list[Id]) -> Iterator[Sibling]:
-        """For ascending ids. Neighbours need no search of their own."""
+        """Yields the pending entry for each of the ascending `ids`. `section` is the prefix of their group's pending rows.
+
+        An id that directly follows the previous id needs no search of its own.
+        """
         following: Iterator[Sibling] = iter(())
         for id_ in ids:
             if (row := next(following, None)) is None or not row.value.startswith(section + id_):
@@ -171,13 +184,17 @@ class Stream(Elements):
             yield row
 
     def pending_counts(self, group: bytes) -> Counter[bytes]:
-        """How many entries are pending for each consumer that has any."""
+        """Returns how many entries are pending for each consumer of the group. Consumers without pending entries are left out."""
         if (index := self._by_consumer()) is None:
             return Counter(each.value[rows.CONSUMER_AT :] for each in self.pending(group))
         return Counter(dict(paced(self._counts_in(index, group), LOOKUPS_AT_ONCE)))
 
     def _counts_in(self, index: Tree, group: bytes) -> Iterator[tuple[bytes, int]]:
-        """It goes by the entries, since a partition can leave some whose consumer was deleted."""
+        """Yields the name of each consumer that has pending entries in the group, and the number of these entries.
+
+        It walks the index of pending entries rather than the consumers, because a partition can leave entries whose consumer
+        was deleted.
+        """
         start = rows.start_by_consumer(group)
         section = rows.section_of(rows.PENDING, group)
         at = index.count_before(start)
@@ -191,7 +208,9 @@ class Stream(Elements):
             at = following
 
     def _by_consumer(self) -> Tree | None:
-        """The derived tree, unless the stream is small, or only some rows of its record count."""
+        """Returns the index of pending entries by consumer, or None if the stream is small, or only some rows of its record
+        count.
+        """
         indexed = as_indexed(self._record)
         for each in () if indexed is None else indexed.bodies or (indexed,):
             if self._rows is each.rows:
@@ -199,19 +218,28 @@ class Stream(Elements):
         return None
 
     def epoch(self) -> bytes:
-        """Of a cursor. A head may have come before the one that it replaces, whose entries can still follow (V3)."""
+        """Returns the epoch that a group's cursor notes. The epoch changes whenever entries may have appeared below the last
+        id.
+
+        It includes the changes that the record still lacks. A head may arrive before the head that it replaces, whose entries
+        then follow (V3).
+        """
         epoch = self.head().epoch
         indexed = as_indexed(self._record)
         missing = indexed.progress.missing if indexed is not None else ()
         return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
 
     def _holds(self, cursor: Cursor) -> bool:
-        """Whether it has passed all entries up to its id. It may have come before the head that it has seen, too."""
+        """Returns whether the cursor is known to have passed all entries up to its id.
+
+        That needs the stream's present epoch. The record must also have seen all that the cursor has seen, because a cursor
+        may arrive before the head that it has seen.
+        """
         seen = versions.seen_dots(self._record)
         return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))
 
     def is_caught_up(self, group: Group) -> bool:
-        """Whether it is known to have delivered all entries up to its last id."""
+        """Returns whether the group is known to have delivered all entries up to its last delivered id."""
         return len(group.cursors) == 1 and self._holds(group.cursors[0])
 
     def undelivered(self, group: Group) -> Iterator[Sibling]:
@@ -234,7 +262,10 @@ def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[
 
 
 def page(entries: Iterator[Sibling], count: int) -> list[Sibling]:
-    """The first entries; all if `count` is 0. It never ends between twins, because the next page begins behind their id."""
+    """Returns the first `count` entries, or all if `count` is 0.
+
+    It adds further entries that have the same id as the last entry, because the next page begins behind that id.
+    """
     found = list(paced(islice(entries, count or None)))
     while count and found and (twin := next(entries, None)) and twin.value[ENTRY_ID] == found[-1].value[ENTRY_ID]:
         found.append(twin)
@@ -252,7 +283,7 @@ def wanted_after(id_: Id) -> str:
 
 
 def id_wanted(wanted: str) -> Id:
-    """The reverse of `wanted_after`."""
+    """Returns the id after which a blocked `XREAD` waits for entries. This is the reverse of `wanted_after`."""
     return bytes.fromhex(wanted[len(_AFTER) :])
 
 
@@ -261,7 +292,7 @@ def wanted_by(group: bytes) -> str:
 
 
 def is_for_all(wanted: str) -> bool:
-    """Whether one entry serves all that wait for this."""
+    """Returns whether `wanted` describes a blocked `XREAD`, so that one new entry serves all clients that wait for it."""
     return wanted.startswith(_AFTER)
 
 
@@ -270,7 +301,10 @@ def is_for_group(wanted: str) -> bool:
 
 
 def has_wanted(record: bytes, wall_ms: int, wanted: str) -> bool:
-    """Whether a blocked command would get a reply. If its group is gone, that is an error."""
+    """Returns whether a blocked `XREAD` or `XREADGROUP`, described by `wanted`, would now get a reply.
+
+    A command whose group is gone gets a reply, too, which is an error.
+    """
     stream = stream_in(record, wall_ms)
     try:
         subject = bytes.fromhex(wanted[len(_AFTER) :])

@@ -41,7 +41,7 @@ _SPACE = b" \t\n\v\f\r"
 
 
 def score_of(text: bytes) -> float | None:
-    """The score that a client wrote; None if it is no number, or too great or too small for a double."""
+    """Parses a score that a client has sent. Returns None if it is no number, or is too great or too small for a double."""
     if text.isdigit() and len(text) < _FINITE_DIGITS:
         return float(text)
     number = _double(text)
@@ -52,7 +52,7 @@ def score_of(text: bytes) -> float | None:
 
 
 def _double(text: bytes) -> float | None:
-    """The number in a text by the rules of C's strtod; None for any other text, and for nan."""
+    """Parses a number by the rules of C's strtod. Returns None for any other text, and for nan."""
     if len(text) > _TEXT_BYTES_MAX:
         return None
     if _FINITE.fullmatch(text) or _INFINITY.fullmatch(text):
@@ -66,18 +66,22 @@ def _double(text: bytes) -> float | None:
 
 
 def ranked(scores: Mapping[bytes, float]) -> Ranked:
-    """(score, member) in order."""
+    """Returns the (score, member) pairs of a sorted set in ascending order. A large set returns its index, without loading it."""
     index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
     return index if index is not None else sorted(zip(scores.values(), scores, strict=True))
 
 
 def rank_of(all_: Ranked, member: ScoredMember) -> int:
-    """How many members are before this one."""
+    """Returns how many members of the sorted set come before this (score, member) pair."""
     return all_.rank_of(*member) if isinstance(all_, ScoreIndex) else bisect_left(all_, member)
 
 
 class Range(msgspec.Struct, frozen=True):
-    """Some members of a sorted set, and their order. `start` and `stop` are as the client wrote them, the lower one first."""
+    """Selects members of a sorted set by rank, by score or by their bytes, as `ZRANGE` does.
+
+    `start` and `stop` are as the client wrote them, the lower limit first. The methods get the whole sorted set, in order, as
+    `all_`.
+    """
 
     by: bytes
     start: bytes
@@ -87,14 +91,14 @@ class Range(msgspec.Struct, frozen=True):
     count: int = -1  # the most members; -1: all
 
     def check(self) -> None:
-        """Raises BadRange."""
+        """Raises BadRange if `start` or `stop` is no valid limit for this kind of range."""
         if self.by == RANK:
             _integer(self.start), _integer(self.stop)
         else:
             self.of([])
 
     def of(self, all_: Ranked) -> list[ScoredMember]:
-        """The members of this range."""
+        """Returns the (score, member) pairs that the range selects, in the order of the reply."""
         if self.by == RANK:
             first, end = self._ranks(len(all_))
             return _slice(all_, first, end, reverse=self.reverse)
@@ -103,7 +107,11 @@ class Range(msgspec.Struct, frozen=True):
         return _slice(all_, *span, reverse=self.reverse)
 
     def counted(self, all_: Ranked) -> tuple[int, list[ScoredMember] | Iterator[ScoredMember]]:
-        """How many members it has, and these: a few in a list, and more one by one. Only the count may pause (B6)."""
+        """Returns the number of members that the range selects, and their (score, member) pairs: a list if they are few, or
+        else an iterator.
+
+        The call may pause (B6), but the iterator does not.
+        """
         # hot path
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
         if span is None:
@@ -116,18 +124,26 @@ class Range(msgspec.Struct, frozen=True):
         return len(few := _slice(all_, first, end, reverse=self.reverse)), few
 
     def candidates(self, all_: Ranked) -> tuple[int, Iterator[tuple[bytes, float | None]]]:
-        """How many members it has at most, and these one by one, as a `Combination` has them."""
+        """Returns an upper bound for the number of selected members, and an iterator over (member, score) pairs.
+
+        As in a `Combination`, the score is None for a member that was examined, but is not selected.
+        """
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
         if span is None:
             return len(all_), self._between_bytes(all_)
         return len(range(*span)), ((member, score) for score, member in members_between(all_, *span))
 
     def ranks_in(self, all_: Ranked) -> range:
-        """Those among which its members are."""
+        """Returns a range of ranks that contains all selected members. If these need not be neighbours, it covers the whole
+        set.
+        """
         return range(*((self._ranks(len(all_)) if self.by == RANK else self._span(all_)) or (0, len(all_))))
 
     def _span(self, all_: Ranked) -> tuple[int, int] | None:
-        """The ranks of a range by score or by bytes; None if its members need not be neighbours."""
+        """Returns (first rank, last rank + 1) of a range by score or by bytes, after its offset and count are applied.
+
+        Returns None for a range by bytes in a set with different scores, because its members need not be neighbours.
+        """
         if self.by == SCORE:
             first, end = self._scores(all_)
         elif all_ and all_[0][0] != all_[-1][0]:
@@ -144,7 +160,7 @@ class Range(msgspec.Struct, frozen=True):
         return first, min(end, first + count)
 
     def count_in(self, all_: Ranked) -> int:
-        """How many members a range by score or by bytes has, if it has no limit."""
+        """Returns how many members lie in a range by score or by bytes. The range must have no offset and no count."""
         if self.by == SCORE:
             first, end = self._scores(all_)
         elif all_ and all_[0][0] == all_[-1][0]:
@@ -165,7 +181,12 @@ class Range(msgspec.Struct, frozen=True):
         return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
-        """For different scores, Redis promises nothing. Here the result is these members, in the order of their scores."""
+        """Walks a set with different scores in order, and yields (member, score) for a range by bytes. The score is None if
+        the member is not selected.
+
+        Redis promises nothing for such a set. Here the result is the members between the limits, in the order of their
+        scores.
+        """
         lower = _bytes_limit(self.start)
         upper = _bytes_limit(self.stop)
         found = 0
@@ -194,7 +215,9 @@ def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list
 
 
 def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
-    """(first position, position behind the last) among members with the same score."""
+    """Returns (first rank, last rank + 1) of the members between two limits of a range by bytes. All members must have the
+    same score.
+    """
     ends = {b"-": 0, b"+": len(all_)}
     score = all_[0][0] if all_ else 0.0
     sign, limit = lower
@@ -212,7 +235,9 @@ def _integer(text: bytes) -> int:
 
 
 def _score_limit(text: bytes) -> tuple[float, bool]:
-    """(a limit of a range, whether the range is without it)."""
+    """Parses a limit of a range by score. Returns the number, and whether the limit is exclusive. Raises BadRange if it is no
+    number.
+    """
     excluded = text[:1] == b"("
     digits = text[excluded:]
     number = 0.0 if not digits else _double(digits.lstrip(_SPACE))
@@ -222,7 +247,9 @@ def _score_limit(text: bytes) -> tuple[float, bool]:
 
 
 def _bytes_limit(text: bytes) -> tuple[bytes, bytes]:
-    """(the sign `-`, `+`, `[` or `(`, the bytes behind it)."""
+    """Splits a limit of a range by bytes into its sign (`-`, `+`, `[` or `(`) and the bytes behind it. Raises BadRange if it
+    is malformed.
+    """
     sign = text[:1]
     limit = text[1:]
     if sign not in (b"-", b"+", b"[", b"(") or (sign in (b"-", b"+") and limit):

@@ -47,7 +47,7 @@ GROUP_HASH = slice(5, 13)
 PENDING_ID = slice(13, 29)
 PAYLOAD = slice(30, None)
 CONSUMER_AT = PAYLOAD.start + 16  # in the value of a pending entry
-DELIVERED = slice(PAYLOAD.start, PAYLOAD.start + 8)  # there, too: its time, which sorts as the number does
+DELIVERED = slice(PAYLOAD.start, PAYLOAD.start + 8)  # a pending entry's delivery time, which sorts as the number does
 HEAD_NAME = HEAD + bytes(24)
 
 _id = Struct(">QQ")
@@ -64,7 +64,7 @@ def text_of(id_: Id) -> bytes:
 
 
 def shifted(id_: Id, by: int) -> Id | None:
-    """None if there is no such id."""
+    """Returns the id that is `by` steps after `id_`, or None if that is outside the range of ids."""
     number = int.from_bytes(id_, "big") + by
     return number.to_bytes(16, "big") if 0 <= number < 1 << 128 else None
 
@@ -134,7 +134,7 @@ _consumers = msgpack.Decoder(Consumer)
 
 
 def entry_in(value: bytes) -> tuple[bytes, tuple[bytes, ...]]:
-    """Its id as text, and its fields and values."""
+    """Decodes the row of a stream entry. Returns the entry's id as text, and its fields and values in one flat tuple."""
     return text_of(value[ENTRY_ID]), unpack_fields(value[PAYLOAD])
 
 
@@ -155,7 +155,9 @@ def group_name(group: bytes) -> bytes:
 
 
 def groups_of(values: Iterable[bytes]) -> list[bytes]:
-    """The names of the groups that these rows are, or belong to."""
+    """Returns the sorted row names of the consumer groups to which the given rows belong. Rows of entries and of the head are
+    ignored.
+    """
     return sorted({GROUPS + each[GROUP_HASH] + bytes(16) for each in values if each < ENTRIES})
 
 
@@ -164,24 +166,30 @@ def consumer_name(group: bytes, consumer: bytes) -> bytes:
 
 
 def key_by_consumer(pending: bytes) -> bytes:
-    """For the value of a pending entry: its key in the derived tree."""
+    """Returns the key of a pending entry's row in the index by consumer: the hashes of its group and its consumer, and its id."""
     return pending[GROUP_HASH] + xxh3_128_digest(pending[CONSUMER_AT:]) + pending[PENDING_ID]
 
 
 def start_by_consumer(group: bytes, consumer: bytes | None = None) -> bytes:
-    """How the keys of a group begin there, or those of one of its consumers."""
+    """Returns the prefix of a group's keys in the index of pending entries by consumer. With `consumer`, the prefix covers
+    only that consumer.
+    """
     return xxh3_64_digest(group) + (b"" if consumer is None else xxh3_128_digest(consumer))
 
 
 def with_time(value: bytes, now_ms: int) -> bytes:
-    """A consumer that was seen now, or a pending entry that was delivered now."""
+    """Returns the row of a consumer with `now_ms` as the time when it was last seen, or the row of a pending entry with
+    `now_ms` as its delivery time.
+
+    The consumer's time of last activity becomes unknown.
+    """
     if value.startswith(CONSUMERS):
         return value[: PAYLOAD.start] + msgpack.encode(Consumer(consumer_in(value).name, now_ms))
     return value[: PAYLOAD.start] + _pending.pack(now_ms, Pending.of(value).deliveries) + value[CONSUMER_AT:]
 
 
 def is_valid(value: bytes) -> bool:
-    """Whether a node can have written this row."""
+    """Returns whether the bytes are a well-formed row of a stream, which a node could have written."""
     if value[NAME.stop : PAYLOAD.start] != b"\0":
         return False
     try:
@@ -200,7 +208,7 @@ def is_valid(value: bytes) -> bool:
 
 
 def described(value: bytes) -> tuple[str, bytes]:
-    """What a row is, and its content, as `ringwise explain` shows them."""
+    """Returns the kind of a stream's row and its content, as `ringwise explain` shows them."""
     if value.startswith(ENTRIES):
         return "entry", b" ".join((text_of(value[ENTRY_ID]), *unpack_fields(value[PAYLOAD])))
     if value.startswith(GROUPS):
