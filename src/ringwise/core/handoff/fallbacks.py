@@ -31,18 +31,22 @@ FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked aga
 
 
 class Fallbacks(NodeProtocol):
-    """Chooses fallback nodes, the same ones for readers and writers, and counts how often they were needed."""
+    """Chooses the nodes that take the place of owners that are down, and counts how often they were needed.
+
+    Readers and writers get the same fallback nodes.
+    """
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, silent_peers: SilentPeers) -> None:
         super().__init__(shared)
         self._hints = hints
         self._silent_peers = silent_peers
         self._epoch = 0
-        self._orders: dict[Replicas, list[NodeId]] = {}  # under this epoch
+        self._orders: dict[Replicas, list[NodeId]] = {}  # the results of `order` under this epoch
         self._machines: dict[NodeId, Machine] = {}
         self._domains: dict[Replicas, Callable[[NodeId], Hashable]] = {}
-        self._full: dict[NodeId, float] = {}  # when to ask such a node again
-        self.writes = 0  # that a fallback node helped to reach their level
+        self._full: dict[NodeId, float] = {}  # the nodes without room for hints, and when to ask each again
+        # So many writes and reads have reached their level with the help of a fallback node.
+        self.writes = 0
         self.reads = 0
         self.watchers: list[Callable[[bytes], None]] = []  # called with the row key of each of these
 
@@ -54,18 +58,18 @@ class Fallbacks(NodeProtocol):
             self._machines = {node: machine_of(member) for node, member in self._topology.members.items()}
 
     def failure_domain(self, replicas: Replicas) -> Callable[[NodeId], Hashable]:
-        """Returns a function that is equal for the nodes that count once together."""
+        """Returns a function that maps a node to its failure domain, mostly its machine. Each domain counts once in a quorum."""
         self._follow_epoch()
         if replicas not in self._domains:
             self._domains[replicas] = failure_domain(self._machines, replicas.owners)
         return self._domains[replicas]
 
     def order(self, replicas: Replicas) -> list[NodeId]:
-        """The members without these replicas, in their order on the ring, from where it first meets this set of nodes.
+        """Returns the members that may be fallback nodes for these replicas, in order of preference.
 
-        So all slots of the set have the same fallback nodes, and their writes can travel together. At a local level, only
-        members in the data centre of these owners count (R10). Those on the machine of an owner come first, because each of them
-        can take only one place.
+        That is their order on the ring, from where it first meets this set of owners. So all slots of the set have the same
+        fallback nodes, and their writes can travel together. At a local level, only members in the data centre of these
+        owners count (R10). Those on the machine of an owner come first, because each of them can take only one place.
         """
         topology = self._topology
         self._follow_epoch()
@@ -88,8 +92,10 @@ class Fallbacks(NodeProtocol):
         return order
 
     def available(self, replicas: Replicas, *, reading: bool = False) -> list[NodeId]:
-        """Returns the nodes that can count beside the owners that are up, perhaps with this one. Readers need no room for
-        hints."""
+        """Returns the fallback nodes that can count now beside the owners that are up. This node may be among them.
+
+        For a write, a fallback node also needs room for hints.
+        """
         if len(self._topology.members) <= len(replicas.owners):
             return []
         domain = self.failure_domain(replicas)
@@ -103,11 +109,14 @@ class Fallbacks(NodeProtocol):
         ]
 
     def votes(self, replicas: Replicas, nodes: Iterable[NodeId]) -> int:
-        """Returns how many of these available nodes can count together."""
+        """Returns how many votes these fallback nodes have together, which is one for each failure domain."""
         return len(set(map(self.failure_domain(replicas), nodes)))
 
     def for_owner(self, replicas: Replicas, owner: NodeId, places: Mapping[NodeId, NodeId]) -> Iterator[NodeId]:
-        """Yields the peers that can take a write for this owner. `places` has the owner of each fallback node so far."""
+        """Yields the other nodes that can take a write in the place of `owner`, the best first.
+
+        `places` maps the fallback nodes that the write has already to the owners whose places they take.
+        """
         if not (order := self.order(replicas)):
             return
         domain = self.failure_domain(replicas)
@@ -119,8 +128,11 @@ class Fallbacks(NodeProtocol):
                 yield node
 
     def own_place(self, replicas: Replicas, owners: Iterable[NodeId]) -> NodeId | None:
-        """Returns the owner for which this node counts when it coordinates a write: the one on its machine, or else one for
-        which no process of that owner's machine can."""
+        """Returns the owner whose place this node takes when it coordinates a write as a fallback node; None if `owners` is
+        empty.
+
+        It prefers an owner on this machine, and then one whose own machine has no available fallback node.
+        """
         domain = self.failure_domain(replicas)
         own, served = domain(self._peers.me), set(map(domain, self.available(replicas)))
         return min(owners, key=lambda owner: (domain(owner) != own, domain(owner) in served), default=None)
@@ -133,7 +145,10 @@ class Fallbacks(NodeProtocol):
         return self._peers.is_up(node) and (reading or self._full.get(node, 0.0) <= self._now.now_ms)
 
     def stands_in(self, link: Link, read: FallbackRead) -> bool:
-        """Whether this node takes the place of the absent owners. If not, it refuses the read, and probes them."""
+        """Returns whether this node may answer a read in the place of the owners that the reader cannot reach.
+
+        It may only if it cannot reach them, either. Otherwise it sends a refusal, and probes the owners that seem to be up.
+        """
         if reached := self._peers.up(read.absent):
             refused = [(position, OWNER_IS_UP) for position in range(len(read.slots))]
             self._peers.post(link, encode(ReadReply(read.id, [], [], refused)))
@@ -142,12 +157,12 @@ class Fallbacks(NodeProtocol):
         return not reached
 
     def counted(self, row_key: bytes, *, reading: bool) -> None:
-        """A fallback node has counted towards the level of an operation on this key."""
+        """Notes that a fallback node has counted towards the level of a read or write of this key, and tells the watchers."""
         self.reads += reading
         self.writes += not reading
         for watcher in self.watchers:
             watcher(row_key)
 
     def refused(self, node: NodeId) -> None:
-        """The node has no room for more hints."""
+        """Notes that a node has no room for more hints, so that it gets no writes as a fallback node for FULL_MS."""
         self._full[node] = self._now.now_ms + FULL_MS

@@ -71,7 +71,7 @@ _MARK_DIGEST = MARK[: record.CHECKSUM_BYTES]
 
 FRAME_BYTES = 64 * 1024  # of states in one frame: a fraction of a millisecond for the receiver
 FRAME_KEYS = 500
-SLOT_BYTES = 8 * 1024  # as so much counts a hint for a whole slot, whose receiver has to list its keys
+SLOT_BYTES = 8 * 1024  # A hint for a whole slot counts as so many bytes, because its receiver has to list the keys.
 COLD_MAX = 256  # keys that are loaded at once, to be handed over
 SLOTS_LOADED = 64  # in one step after a start: a millisecond if the memtable is full
 NAMES_LOADED = 1000
@@ -86,7 +86,9 @@ class OwnerHints:
     # By row key: the number of the last write that was missed.
     sequences: dict[bytes, int] = field(default_factory=dict)
     queue: deque[bytes] = field(default_factory=deque)  # keys that are neither under way nor being loaded
-    whole_slots: dict[tuple[bytes, int], bytes] = field(default_factory=dict)  # their row keys, by bucket and slot
+    whole_slots: dict[tuple[bytes, int], bytes] = field(
+        default_factory=dict
+    )  # hints for whole slots: row keys by bucket and slot
     in_flight: int = 0  # bytes
     allowance: float = 0.0  # bytes that may be sent now
     not_before_ms: float = 0.0
@@ -94,7 +96,7 @@ class OwnerHints:
 
 @dataclass(eq=False, slots=True)
 class Handover(Request):
-    """One frame of writes that an owner has missed."""
+    """A request that brings an owner one frame of the writes that it has missed."""
 
     handoff: HintedHandoff
     hints: OwnerHints
@@ -118,15 +120,15 @@ class Handover(Request):
 
 
 class HintedHandoff(NodeProtocol):
-    """Keeps hints for owners that missed a write, and hands the writes over."""
+    """Keeps a hint for each write that an owner has missed, and sends the owner the key's present state when it is back."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self._owners: dict[NodeId, OwnerHints] = {}  # by target
         self._late = shared.late_writes
         self._sequence = 0
-        self._extra_room = 0  # that the hints with long keys take
-        self._loading = 0  # keys to hand over
+        self._extra_room = 0  # Hints with long keys count as so many further hints.
+        self._loading = 0  # the number of keys that are being loaded for a handover
         self._earned_ms = 0.0  # until when the allowances count
         # The index after a start.
         self._load_from = 0  # the first slot that is still to be listed
@@ -136,7 +138,7 @@ class HintedHandoff(NodeProtocol):
         self._checking = 0  # hints whose rows are being loaded
         # A fallback node's copies that are to be deleted, with the targets of their last hints, whose rows go with them.
         self.unneeded: dict[bytes, set[NodeId]] = {}
-        self._fetching: set[bytes] = set()  # of these copies, from the disk
+        self._fetching: set[bytes] = set()  # the unneeded copies that are being loaded from the disk
         self._unreadable: set[bytes] = set()
         self._void: list[tuple[NodeId, list[bytes]]] = []  # hints of flushed buckets, whose rows are still there
         # For INFO and metrics.
@@ -152,35 +154,42 @@ class HintedHandoff(NodeProtocol):
 
     @property
     def ready(self) -> bool:
-        """The index has all hints from before the start."""
+        """Returns whether the index in memory has all hints that were on the disk when the node started."""
         return self._load_from >= SLOTS and not (self._checking or self.unreadable)
 
     @property
     def is_quiescent(self) -> bool:
-        """There are no hints, no copies of a fallback node, and no late writes (V8)."""
+        """Returns whether this node has nothing left to hand over: no hints, no copies as a fallback node, and no late
+        writes.
+
+        Tombstone collection needs that (V8).
+        """
         return self.ready and not (self.waiting or self.unneeded or self._late.keys)
 
     def is_quiescent_without(self, absent: Collection[NodeId]) -> bool:
-        """Returns the same, but allows hints for these members (V12)."""
+        """Returns whether this node has nothing left to hand over, apart from hints for the `absent` members (V12)."""
         return self.ready and not (self.waiting_for().keys() - absent or self.unneeded or self._late.keys)
 
     # -- keeping
 
     def room(self, count: int = 1) -> bool:
-        """Whether so many more hints can be kept."""
+        """Returns whether `count` more hints can be kept: they are within the limit, and the store takes writes."""
         store = self._store
         taken = self.waiting + self._extra_room
         return taken + count <= self._config.hints_max and not (store.failed or store.overloaded)
 
     def room_for(self, owner: NodeId, row_keys: Sequence[bytes]) -> bool:
-        """Whether hints with these keys can be kept for an owner. Those that it has already need no room."""
+        """Returns whether there is room for hints with these keys for an owner. Hints that exist already need no room."""
         hints = self._owners.get(owner)
         present = hints.sequences if hints is not None else {}
         return self.room(sum(row_key not in present for row_key in row_keys))
 
     def keep(self, owner: NodeId, row_keys: Iterable[bytes], counted: bool = False) -> None:
-        """The owner has missed a write of each of these keys. A hint that `counted` towards W is never dropped: the fallback node
-        has asked for `room_for` it."""
+        """Keeps a hint for each of these keys, because the owner has missed a write of it.
+
+        If there is no room, a new hint is dropped, unless it is `counted`. That is for copies that count towards W, for which
+        the fallback node has called `room_for` before.
+        """
         target = self._topology.current_member(owner)
         if target is None:
             return
@@ -208,7 +217,7 @@ class HintedHandoff(NodeProtocol):
                     self.keep(owner, [hints.whole_slots.setdefault(place, row_key + WHOLE_SLOT)], True)
 
     def hints_of(self, row_key: bytes) -> list[NodeId]:
-        """The owners for which this node has a hint with this key."""
+        """Returns the owners for which this node has a hint with this key."""
         present = self._topology.current_member
         return [present(target) or target for target, hints in self._owners.items() if row_key in hints.sequences]
 
@@ -217,7 +226,7 @@ class HintedHandoff(NodeProtocol):
         return [*self.unneeded, *(row_key for hints in self._owners.values() for row_key in hints.sequences)]
 
     def waiting_for(self) -> dict[NodeId, int]:
-        """The number of hints for each owner."""
+        """Returns the number of hints for each owner that has any."""
         waiting: dict[NodeId, int] = {}
         for target, hints in self._owners.items():
             if hints.sequences:
@@ -226,7 +235,10 @@ class HintedHandoff(NodeProtocol):
         return waiting
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """T5: the hints of a flushed bucket are void. There may be a million, so their rows are deleted little by little."""
+        """Forgets the hints of buckets that the new topology has flushed (T5).
+
+        There may be a million, so their rows are deleted later, little by little.
+        """
         ended = change.ended
         if not ended:
             return
@@ -247,6 +259,7 @@ class HintedHandoff(NodeProtocol):
                 hints.queue = deque(row_key for row_key in hints.queue if row_key in hints.sequences)
 
     def _delete_void(self) -> None:
+        """Deletes the next FRAME_KEYS rows of the hints of flushed buckets."""
         target, row_keys = self._void[-1]
         for row_key in row_keys[-FRAME_KEYS:]:
             self._log(target, row_key, _MARK_DIGEST, b"")
@@ -275,27 +288,30 @@ class HintedHandoff(NodeProtocol):
             self.note_unneeded(row_key, hints.target)
 
     def note_unneeded(self, row_key: bytes, *targets: NodeId) -> None:
-        """Has a copy deleted, with the rows of its hints for these targets."""
+        """Schedules the deletion of this node's fallback copy of a key, together with the rows of its hints for `targets`."""
         self.unneeded.setdefault(row_key, set()).update(targets)
         self._turn.asked |= turn_end.UNNEEDED_COPIES
 
     def offer(self, row_key: bytes) -> None:
-        """Keeps a hint for each node that stores the key."""
+        """Keeps a hint for every other owner of the key, so that each gets this node's copy."""
         for owner in self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]].writers:
             if owner != self._peers.me:
                 self.keep(owner, [row_key], True)
 
     def _redirect(self, hints: OwnerHints, row_key: bytes) -> None:
-        """R4: the slot has other owners now. The copy may have counted, so each of them gets it."""
+        """Replaces a hint whose target no longer owns the key by hints for all present owners (R4).
+
+        Each of them gets the copy, because it may have counted towards W.
+        """
         self.offer(row_key)
         self._delete(hints, row_key)
 
     def drop_copies(self) -> None:
-        """Deletes the copies of a fallback node together with their last hints. The caller makes sure that no open batch has
-        written such a copy again.
+        """Deletes the fallback copies that were handed over, together with the rows of their last hints.
 
-        The index must have all hints. Until then, the rows of the hints stay: without them, a restart would keep the copy for
-        ever. A full disk takes no deletion, so the copies wait for room.
+        The caller makes sure that no open batch has written such a copy again. Nothing is deleted until the index has all
+        hints, and the rows of the hints stay meanwhile: without them, a restart would keep the copy for ever. A full disk
+        takes no deletion, so the copies wait for room.
         """
         if self.unneeded:
             self._turn.next |= turn_end.UNNEEDED_COPIES
@@ -321,6 +337,7 @@ class HintedHandoff(NodeProtocol):
             self._journal.store(slot, row_key, base, b"", first=True)
 
     def _fetch(self, slot: int, row_key: bytes) -> None:
+        """Loads a copy that is to be deleted from the disk, or notes that it is unreadable."""
         if row_key in self._fetching:
             return
         self._fetching.add(row_key)
@@ -334,6 +351,9 @@ class HintedHandoff(NodeProtocol):
         self._loader.load(slot, row_key, done, done)
 
     def _log(self, target: NodeId, row_key: bytes, base: bytes, mark: bytes) -> None:
+        """Stores the row of a hint if `mark` is MARK, and deletes it if `mark` is b"". It does nothing if the store has
+        failed.
+        """
         if self._store.failed:
             return
         key = target + row_key
@@ -344,7 +364,11 @@ class HintedHandoff(NodeProtocol):
     # -- handing over
 
     def _go_on(self) -> float:
-        """Takes a step of the index after a start, and sends as much as is allowed now."""
+        """Does the next portion of background work, and returns the time at which it has to run again.
+
+        It loads more of the index after a start, deletes hints of flushed buckets, and hands over as much as the rate limit
+        allows.
+        """
         now_ms = self._now.now_ms
         passed_ms = min(now_ms - self._earned_ms, 100.0)
         self._earned_ms = now_ms
@@ -361,7 +385,10 @@ class HintedHandoff(NodeProtocol):
         return min([due_ms, *(self._send_some(hints, earned) for hints in list(self._owners.values()))])
 
     def _send_some(self, hints: OwnerHints, earned: float) -> float:
-        """Returns when to go on with this owner."""
+        """Hands over as many of one owner's hints as the limits allow, and returns the time at which to go on.
+
+        `earned` is the number of bytes that the rate limit has granted since the last call.
+        """
         owner = self._topology.current_member(hints.target)
         hints.allowance = min(hints.allowance + earned, FRAME_BYTES)
         if owner is None:
@@ -375,7 +402,12 @@ class HintedHandoff(NodeProtocol):
         return hints.not_before_ms if hints.sequences and self._peers.is_up(owner) else inf
 
     def _hand_over(self, hints: OwnerHints, owner: NodeId) -> bool:
-        """Sends one frame, with keys of one incarnation (T5). Returns False if there is nothing to send just now."""
+        """Sends an owner one frame with the present states of hinted keys. Returns False if nothing more can be sent just
+        now.
+
+        All keys of a frame are of one incarnation of one bucket (T5). Keys that are only on disk are loaded for a later
+        frame.
+        """
         prefix = b""
         others: list[bytes] = []  # keys of other incarnations
         offers: list[Row] = []
@@ -444,7 +476,11 @@ class HintedHandoff(NodeProtocol):
         self._pause(hints)
 
     def written(self, handover: Handover, link: Link, message: WriteReply) -> None:
-        """An owner has answered, for all keys of a frame or for a part of them."""
+        """Handles an owner's reply to some or all keys of a handover.
+
+        It deletes the hints of the acknowledged keys, and sends refused ones again after a pause. A state that is refused
+        because its key has become linearizable is kept as a late write instead (V10).
+        """
         sync_topology(self._peers, self._topology, link, {reason for _, reason in message.refused})
         late = [position for position, reason in message.refused if reason == messages.LINEARIZABLE]
         if message.positions or late or not message.refused:
@@ -465,6 +501,9 @@ class HintedHandoff(NodeProtocol):
             handover.hints.in_flight -= handover.size
 
     def _acknowledged(self, handover: Handover, position: int) -> None:
+        """Deletes the hint for a key that its owner has acknowledged, unless the owner has missed another write of it
+        meanwhile.
+        """
         hints = handover.hints
         row_key = handover.row_keys[position]
         if hints.sequences.get(row_key) == handover.sequences[position]:
@@ -477,7 +516,10 @@ class HintedHandoff(NodeProtocol):
             hints.queue.append(row_key)  # the owner has missed another write meanwhile
 
     def _pass_on(self, replicas: Replicas, row_key: bytes) -> None:
-        """T4: the owner that leaves has got a missed write. Others may have copied the key from it, or compared it, before."""
+        """Keeps hints for the owners that remain, after an owner that is leaving the slot has got a missed write (T4).
+
+        They may have copied the key from the leaving owner, or compared it, before that write came.
+        """
         if replicas.arriving is not None:
             others: Sequence[NodeId] = (replicas.arriving,)
         else:  # N becomes smaller
@@ -487,7 +529,7 @@ class HintedHandoff(NodeProtocol):
                 self.keep(owner, [row_key], True)
 
     def failed(self, handover: Handover) -> None:
-        """The keys that were not acknowledged are sent again after a pause."""
+        """Queues the unacknowledged keys of a handover again, and pauses the handovers to its owner."""
         hints = handover.hints
         positions = sorted(handover.missing)
         handover.missing = set()
@@ -505,12 +547,13 @@ class HintedHandoff(NodeProtocol):
     # -- the index after a start
 
     def _list(self, start: int, end: int) -> None:
-        """Lists the hints of a range of positions, from the memtable and the engine."""
+        """Begins to list the stored hints in a range of positions, from the memtable and the engine. `_listed` gets them."""
         self._listing = True  # before the call, because the store may answer at once
         if not self._store.names(BUCKET.prefix, start, end, NAMES_LOADED, partial(self._listed, end)):
             self._listing = False
 
     def _listed(self, end: int, names: list[tuple[int, bytes]] | None, upto: int) -> None:
+        """Adds listed hints to the index, and lists the rest of the range from `upto`. `names` is None if it was unreadable."""
         self._listing = False
         if names is None:
             self._skip_unreadable()
@@ -527,7 +570,11 @@ class HintedHandoff(NodeProtocol):
             self._load_step = SLOTS_LOADED
 
     def _skip_unreadable(self) -> None:
-        """After some tries, the slots of a damaged range are listed one by one, and the unreadable ones are left out."""
+        """Counts a failure to list a range of hints.
+
+        After LOAD_TRIES_MAX failures, the slots of the range are listed one by one. A single slot that fails as often is left
+        out and reported.
+        """
         self._load_tries += not self._store.losses.is_salvaging
         if self._load_tries >= LOAD_TRIES_MAX:
             self._load_tries = 0
@@ -541,8 +588,10 @@ class HintedHandoff(NodeProtocol):
             self._load_step = 1
 
     def _check(self, slot: int, key: bytes) -> None:
-        """Adds a hint, if its row was not deleted. If too many rows are being loaded, it is added unseen: one handover too many
-        does no harm."""
+        """Adds a listed hint to the index, after loading its row to see that it was not deleted.
+
+        If too many rows are being loaded, the hint is added unseen: one handover too many does no harm.
+        """
         row = BUCKET.row_key(key)
         if self._store.find(slot, row) is None and self._store.load(slot, row, partial(self._checked, slot, row, key)):
             self._checking += 1
@@ -554,6 +603,7 @@ class HintedHandoff(NodeProtocol):
         self._restore(slot, row, key)
 
     def _restore(self, slot: int, row: bytes, key: bytes) -> None:
+        """Puts a stored hint, or a stored late write, back into the index in memory, unless its row is deleted."""
         target = key[:NODE_ID_BYTES]
         row_key = key[NODE_ID_BYTES:]
         if self._store.find(slot, row) == b"" or target in self.unneeded.get(row_key, ()):  # deleted, or soon to be
@@ -569,6 +619,6 @@ class HintedHandoff(NodeProtocol):
 
 
 def _size_sent(state: bytes) -> int:
-    """About the number of bytes that are sent of a state. A large collection is sent as a stub (V4)."""
+    """Returns about how many bytes are sent for a state. A large collection is sent as a stub (V4)."""
     size = record.size_of(state)
     return min(size, SENT_WHOLE_MAX) if isinstance(state, IndexedCollection) else size

@@ -29,7 +29,7 @@ class Counts(NamedTuple):
 
 
 def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
-    """The counts of one record."""
+    """Returns the counts of one record, packed into one number. An absent record (b"") gives 0."""
     if not record:
         return 0
     if not life.ends_ms and size_of(record) <= TOMBSTONE_BYTES:
@@ -41,7 +41,7 @@ def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
 
 
 def unpack(packed: int) -> Counts:
-    """Wrong counts, which the scrub has still to correct, may be negative. They are shown as 0."""
+    """Returns the counts in a packed number. Negative counts, which the scrub has still to correct, are shown as 0."""
     fields = []
     for bits in (_BITS, _BITS, _BITS, _ENDS_BITS):
         packed, field = divmod(packed + (1 << bits - 1), 1 << bits)
@@ -51,12 +51,15 @@ def unpack(packed: int) -> Counts:
 
 
 def keys_in(packed: int) -> int:
-    """Returns `unpack(packed).keys`, or a huge number if that is negative."""
+    """Returns the number of keys in packed counts, faster than `unpack`. A negative count gives a huge number."""
     return packed >> _KEYS_AT & (1 << _BITS) - 1
 
 
 def are_equal(packed: int, other: int) -> bool:
-    """Without the sizes, because that of a large collection is an estimate while it is in memory."""
+    """Returns whether two packed counts are equal, apart from their sizes.
+
+    Sizes are left out because that of a large collection is an estimate while it is in memory.
+    """
     return not (packed - other) % (1 << SIZE_AT)
 
 

@@ -15,7 +15,7 @@ HOLDING, PAUSED, CUT = range(3)  # nobody has to wait for a member that takes no
 
 
 class BackupStages:
-    """Of the last backup that this node has begun. Stages only rise."""
+    """Tracks the stage that each member has reached in the last backup that this node has begun. Stages only rise."""
 
     def __init__(self, peers: Peers, topology: Topology) -> None:
         self._peers = peers
@@ -31,7 +31,7 @@ class BackupStages:
         self._note(self._peers.me, stage)
 
     def poll(self, stage: int) -> bool:
-        """Whether this node and all members that are up have reached a stage. Asks those that have not said so."""
+        """Returns whether this node and all members that are up have reached a stage. It asks those that have not said so yet."""
         behind = [peer for peer in self._peers.up(self._topology.members) if self._stages.get(peer, HOLDING) < stage]
         for peer in behind:
             self._peers.post_over_any_link(peer, BackupStage(self._backup))

@@ -31,7 +31,10 @@ LATER: Any = None  # a field that is set when the batch is closed or sent
 
 
 class BatchState(Enum):
-    """OPEN ─▶ AWAITS_LOG ─▶ SENT, or at once to SENT if the log does not matter. The tally says which operations have ended."""
+    """The stage of a batch: OPEN ─▶ AWAITS_LOG ─▶ SENT, or at once SENT if the commit log does not matter.
+
+    The batch's tally says which operations have ended.
+    """
 
     OPEN = auto()  # it takes operations
     AWAITS_LOG = auto()  # it is sent, and this node's own answer counts when the log is written, or synced (S3, R3)
@@ -42,14 +45,21 @@ OPEN, AWAITS_LOG, SENT = BatchState  # a global is found faster than a member of
 
 
 class _Quorum(Struct, eq=False):
-    """Batches and requests are structs, which are made in C: a lone operation has them to itself (`make cost`)."""
+    """The first two fields of a batch: its owners, and how many of them have to answer.
+
+    Batches and requests are structs, which are made in C, because a lone operation pays for a whole batch (`make cost`).
+    """
 
     replicas: Replicas  # of the first operation
     need: int  # how many answers each operation needs
 
 
 class QuorumBatch(_Quorum, Generic[R], kw_only=True):
-    """Operations with the same bucket and level, whose owners count alike (core/replication/batch_groups.py)."""
+    """Reads or writes with the same bucket and consistency level, whose answers are counted together.
+
+    Their owners may differ, as long as they count alike (core/replication/batch_groups.py). An operation is identified by its
+    *position* in the columns.
+    """
 
     state: BatchState = OPEN
     # Whether all owners are up and no slot moves. Only then may the operations have different owners.
@@ -71,7 +81,7 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
     indexes: Sequence[int] = LATER
 
     def begin(self, peers: Peers, topology: Topology, now_ms: float, reading: bool = False) -> None:
-        """Prepares the counting of answers. No operation comes after that."""
+        """Marks the batch as sent, gives it an id, and sets up the tally of its answers. No operation may be added afterwards."""
         # hot path
         assert self.state is OPEN, "a batch is sent once"
         self.state = SENT
@@ -91,12 +101,12 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
         self.tally = Tally(self.sets, self.need, reading)
 
     def end_log_wait(self) -> None:
-        """The log has what this node's own answer relies on, or has failed."""
+        """Notes that the batch no longer waits for this node's commit log, which has been written or has failed."""
         assert self.state is AWAITS_LOG, "this node answers once"
         self.state = SENT
 
     def by_set(self, positions: Sequence[int]) -> Iterable[tuple[Replicas, Sequence[int]]]:
-        """These positions, grouped by their replicas."""
+        """Groups these positions by the owners of their keys, and returns each set of owners with its positions."""
         if not self.is_mixed:
             return [(self.replicas, positions)]
         groups: dict[int, tuple[Replicas, list[int]]] = {}
@@ -106,7 +116,7 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
 
 
 class BatchRequest(Struct, Request, Generic[B], eq=False):
-    """What one node is asked of a batch."""
+    """The operations of a batch that were sent to one peer, which is to answer for them."""
 
     batch: B
     peer: NodeId
@@ -132,11 +142,15 @@ class BatchRequest(Struct, Request, Generic[B], eq=False):
         return self.positions if self.missing is None else sorted(self.missing)
 
     def in_batch(self, places: Sequence[int]) -> Sequence[int]:
-        """The positions of these places in the frame; -1 for a place that it does not have."""
+        """Translates indexes into this request's frame to positions in the batch. An index that is out of range becomes -1."""
         return [self.positions[at] if 0 <= at < len(self.positions) else -1 for at in places]
 
     def count_answer(self, peers: Peers, positions: Sequence[int]) -> Sequence[int]:
-        """The positions for which the peer answers for the first time. It answers for `positions`, or without any for all."""
+        """Notes the peer's answer for `positions`, or for all if that is empty. Returns those that it had not answered
+        before.
+
+        When nothing is left to answer, the request ends.
+        """
         # hot path
         if not positions and self.missing is None:
             fresh = self.positions
@@ -151,5 +165,5 @@ class BatchRequest(Struct, Request, Generic[B], eq=False):
 
 
 def picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
-    """A function that takes the entries at these positions from a column."""
+    """Returns a function that takes the entries at these positions from a sequence. `positions` must not be empty."""
     return itemgetter(*positions) if len(positions) > 1 else itemgetter(slice(positions[0], positions[0] + 1))

@@ -18,7 +18,7 @@ OFFERED = UNKNOWN + b"\1"  # the base of a stub: no state has this digest
 
 
 class Chunk(msgspec.Struct, array_like=True, frozen=True):
-    """Writes of one batch. Parallel lists are encoded and decoded without a Python loop."""
+    """The writes of one batch, as parallel lists, which are encoded and decoded without a Python loop."""
 
     slots: list[int]
     row_keys: list[bytes]
@@ -27,7 +27,7 @@ class Chunk(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Names(msgspec.Struct, array_like=True):
-    """The first columns of a chunk."""
+    """The first two columns of a chunk, for decoding its row keys without its records."""
 
     slots: msgspec.Raw
     row_keys: list[bytes]
@@ -46,8 +46,10 @@ def encode_chunk(
 
 
 def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
-    """Encodes a chunk from one or more rows (slot, row key, base, record). A record made from its base becomes a delta, and one
-    at an `offered` position a stub."""
+    """Encodes a chunk from one or more rows (slot, row key, base, record).
+
+    A large record that was made from its base is encoded as a delta, and one at an `offered` position as a stub.
+    """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     if not offered and {bytes}.issuperset(map(type, records)):
         return encode_chunk(slots, row_keys, bases, records)
@@ -59,7 +61,11 @@ def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
 
 
 def encode_offers(rows: Sequence[Row]) -> bytes:
-    """Like encode_rows(), for peers whose states are unknown: a large record is replaced by a stub, and all have to merge."""
+    """Encodes a chunk from rows for peers whose states are unknown.
+
+    A large record is replaced by a stub. A row without a base, or of a linearizable key, gets a base that makes the receiver
+    merge it.
+    """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     sent = [encoded_or_stub(record) for record in records]
     # An owner merges the record of a linearizable key, since it may have to keep a late write (V10).
@@ -71,7 +77,7 @@ def encode_offers(rows: Sequence[Row]) -> bytes:
 
 
 def decode_chunk(chunk: bytes) -> Chunk:
-    """The columns of a chunk. Raises msgspec.DecodeError if the bytes are no chunk."""
+    """Returns the columns of an encoded chunk. Raises msgspec.DecodeError if the bytes are no chunk."""
     columns = _chunk_decoder.decode(chunk)
     if not len(columns.slots) == len(columns.row_keys) == len(columns.bases) == len(columns.records):
         raise msgspec.ValidationError("columns of a chunk differ in length")
@@ -79,11 +85,11 @@ def decode_chunk(chunk: bytes) -> Chunk:
 
 
 def has_several_rows(chunk: bytes) -> bool:
-    """Looks only at the header of its first column, which is a msgpack array."""
+    """Returns whether an encoded chunk has more than one row. It reads only the msgpack header of the first column."""
     # hot path
     return chunk[1] > 0x91
 
 
 def row_keys_in(chunk: bytes) -> list[bytes]:
-    """Without a copy of its records."""
+    """Returns the row keys of an encoded chunk, without decoding or copying its records."""
     return _names_decoder.decode(chunk).row_keys

@@ -52,9 +52,8 @@ from ringwise.core.timers import Signal
 
 SILENT_TIMEOUTS = 2  # A link that does not answer for so many request timeouts gives way to another process.
 DOUBT_MS = 3_000.0  # A peer's doubt lapses after this time. A node that is refused dials again within a second.
-SHOWN_MS = (
-    60_000.0  # A second process or another copy of the cluster stays a condition for so long after its last Hello.
-)
+# A second process or another copy of the cluster stays a condition for so long after its last Hello.
+SHOWN_MS = 60_000.0
 RIVALS_MAX = 16
 OVERTAKING_MS = 5_000.0  # A Hello may arrive so long after a later disk mark. Links that lack one are closed earlier.
 
@@ -66,11 +65,10 @@ class _Process:
     id: bytes
     origin: Origin  # This and the epoch are those of its last Hello.
     epoch: int = 0
-    address: tuple[str, int] | None = (
-        None  # Its datagrams have it. It is None if this process or a successor is in doubt.
-    )
+    # The address in its datagrams. It is None if this process or a successor is in doubt.
+    address: tuple[str, int] | None = None
     links: list[Link] = field(default_factory=list)
-    rivals: dict[bytes, int] = field(default_factory=dict)  # It has the first question after the Hello of each.
+    rivals: dict[bytes, int] = field(default_factory=dict)  # by rival process: the first question after its Hello
     answered: int = 0  # This is the number of the last question that it has answered.
     silent_ms: float = inf  # Its links are broken at this time, unless it answers.
 
@@ -79,11 +77,15 @@ class _Process:
         return any(link.connected() for link in self.links)
 
     def outlives(self, rival: bytes) -> bool:
+        """Returns whether this process has answered since the `rival` process said Hello, which proves that both run."""
         return self.rivals.get(rival, inf) <= self.answered
 
 
 class CopyGuard:
-    """It refuses nothing before `start`. `hold` gets whether the operations of clients have to wait."""
+    """Refuses the links of processes that run on a copy of a member's data directory, and finds out if this node does (T9).
+
+    It refuses nothing before `start`. It calls `hold` with whether the operations of clients have to wait.
+    """
 
     def __init__(
         self,
@@ -131,7 +133,9 @@ class CopyGuard:
 
     @property
     def is_starting(self) -> bool:
-        """Returns whether the node has still to try some members, or to hear their last word."""
+        """Returns whether this node has still to dial some members, to hear whether they accept it, or to link with them
+        again.
+        """
         return self._is_dialing or self.is_doubted or bool(self._relinking)
 
     def set_dialing(self, is_dialing: bool) -> None:
@@ -141,7 +145,7 @@ class CopyGuard:
         self._update_hold()
 
     def origin(self) -> Origin | None:
-        """Returns this node's part of a Hello."""
+        """Returns the part of this node's Hello by which peers tell it from a copy, or None before `start`."""
         if not self._id:
             return None
         linked = {node: each for node, each in self._processes.items() if self._holds_place(node)}
@@ -151,7 +155,11 @@ class CopyGuard:
         return Origin(self._id, self._disk_marks.lineage, ids, duplicates, self.heals(), addresses)
 
     def judge(self, hello: Hello, link: Link | None) -> Copy | None:
-        """Returns why the link of this Hello has to be closed, or None. It may set `verdict`."""
+        """Checks a peer's Hello for signs that either side runs on a copied directory.
+
+        Returns the reason to close the link, or None if the link is accepted. If this node is the copy and has not served
+        yet, it sets `verdict`, and the node has to stop.
+        """
         origin = hello.origin
         if origin is None or not self._id or self.verdict is not None:
             return self.verdict
@@ -179,7 +187,10 @@ class CopyGuard:
         return copy
 
     def believes(self, node: NodeId, address: tuple[str, int]) -> bool:
-        """Returns whether a packet of gossip may be from this member: an accepted Hello has had its address."""
+        """Returns whether a gossip packet from this address may be taken as this member's.
+
+        That needs an accepted Hello of the member with this address, unless disk marks are not in force.
+        """
         if not self._disk_marks.is_in_force:
             return True
         return self.verdict is None and node in self._processes and self._processes[node].address == address
@@ -194,7 +205,10 @@ class CopyGuard:
     # -- new members
 
     def apply_topology(self) -> None:
-        """Gives new members the disk marks of all, before they hear that they are admitted."""
+        """Sends newly admitted members the disk marks of all members, before they hear that they are admitted.
+
+        If this node has just been admitted itself, it takes its first disk marks instead.
+        """
         new = self._disk_marks.apply_topology()
         was_member = self._is_member
         self._is_member = self._peers.me in self._topology.members
@@ -212,8 +226,11 @@ class CopyGuard:
             self._admission = link.peer, message
 
     def _take_first_disk_marks(self) -> None:
-        """The member that admits this node has the first word, because the seeds may include copies. Its message may be lost, so
-        the Hellos follow, with the newest document first. Of two forks with the same epoch, neither is believed."""
+        """Adopts the other members' disk marks, now that this node has become a member.
+
+        Those from the member that has admitted it come first, because the seeds may include copies. That message may be lost,
+        so the Hellos follow, with the newest document first. Of two forks with the same epoch, neither is believed.
+        """
         if self._admission is not None:
             (peer, message) = self._admission
             self._admission = None
@@ -229,10 +246,10 @@ class CopyGuard:
                 self._adopt(node, lineage.known, process.origin.linked)
 
     def _adopt(self, peer: NodeId, known: dict[NodeId, DiskMark], linked: dict[NodeId, bytes]) -> None:
-        """Takes the disk marks that this node lacks, and breaks the links that were accepted for want of them. The next
-        Hello decides.
+        """Takes from a peer the disk marks that this node lacks, and breaks the links of processes that contradict them.
 
-        The Hello of an honest process may be older than the disk mark. So a process to which the peer has a link keeps its links.
+        The next Hello of such a process decides. The Hello of an honest process may be older than the disk mark, so a process
+        to which the peer has a link (`linked`) keeps its links.
         """
         for member, disk_mark in self._disk_marks.adopt(known).items():
             process = self._processes.get(member)
@@ -245,6 +262,7 @@ class CopyGuard:
     # -- judging
 
     def _judge_peer(self, hello: Hello, origin: Origin) -> Copy | None:
+        """Returns which side of a link with another node is a copy, and of what kind, or None if neither is."""
         me = self._peers.me
         peer = hello.node
         topology = self._topology
@@ -265,9 +283,10 @@ class CopyGuard:
         return Outdated(me, topology.name_of(me)) if member == me else None
 
     def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
-        """Returns whether the last disk mark of the peer has just arrived, and may be from the process of this Hello.
+        """Returns whether a Hello may lack the peer's last disk mark only because that disk mark has overtaken the Hello.
 
-        A machine that is put back with its memory keeps its process. But it can tell no more disk marks, so it is soon
+        That is so if the disk mark has just arrived, and the Hello is not from another process than the last accepted one. A
+        machine that is put back with its memory keeps its process. But it can tell no more disk marks, so it is soon
         `Outdated`.
         """
         process = self._processes.get(peer)
@@ -277,7 +296,10 @@ class CopyGuard:
         return now.now_ms - self._disk_marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
 
     def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
-        """The Hello has this node's own id. Of two such processes, the one at the recorded address stays."""
+        """Returns Duplicate if a Hello with this node's own id comes from another process, and otherwise None.
+
+        Of two such processes, the one at the recorded address stays.
+        """
         members = self._topology.members
         member = members.get(hello.node)
         if origin.process == self._id or member is None or len(members) == 1 or not self._disk_marks.is_in_force:
@@ -289,6 +311,7 @@ class CopyGuard:
         return (hello.host, hello.peer_port) == (member.host, member.peer_port)
 
     def _holds_place(self, node: NodeId) -> bool:
+        """Returns whether an accepted process of this member has a link to this node, so that a second process is refused."""
         process = self._processes.get(node)
         return (
             process is not None
@@ -298,6 +321,7 @@ class CopyGuard:
         )
 
     def _question(self, process: _Process, rival: bytes) -> None:
+        """Asks a member's accepted process to prove that it still runs, because the `rival` process claims to be that member."""
         numbers = [self._disk_marks.ask(link) for link in process.links if link.connected()]
         process.rivals.setdefault(rival, numbers[0])
         if len(process.rivals) > RIVALS_MAX:
@@ -351,6 +375,7 @@ class CopyGuard:
                 link.abort()
 
     def _expire(self) -> float:
+        """Breaks the links of silent processes, and ends the doubts and conditions that have lapsed. Returns its next time."""
         now_ms = self._peers.now.now_ms
         members = self._topology.members
         self._break_links(*(each for each in self._processes.values() if each.silent_ms <= now_ms))

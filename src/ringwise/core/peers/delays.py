@@ -31,7 +31,7 @@ ROUND_MS_MIN, ROUND_MS_MAX = 100.0, 1_000.0  # between two samples of each peer
 # as long as a usual answer.
 ROUND_MS_PER_PEER, ROUND_PER_USUAL = 5.0, 20
 REPEAT_MS = 1_000.0  # An unanswered probe is sent again after this time, because a full link drops frames.
-SAMPLES = 20  # that are kept of each peer
+SAMPLES = 20  # So many samples are kept of each peer.
 SLOW_SAMPLES = 5  # So many of them have to be slow. A link that loses packets is quick between its stalls.
 RECENT_SAMPLES = 8  # After so many quick ones in a row, the peer has recovered.
 WITNESSES_MAX = 5
@@ -39,7 +39,7 @@ FACTOR = 4  # A delayed peer takes so many times as long as the witnesses.
 
 
 class _Samples(Receiver):
-    """The last delays of one link. It has one probe under way at a time."""
+    """The latest round-trip times of probes on one link. One probe is under way at a time."""
 
     def __init__(self, peers: Peers, link: Link) -> None:
         self._peers = peers
@@ -57,7 +57,7 @@ class _Samples(Receiver):
         self._peers.end_in_background(self.link.peer, self._id)
 
     def take(self) -> None:
-        """Notes how long the last probe took, or has taken so far. An answered probe is followed by a new one."""
+        """Adds a sample: how long the last probe took, or has taken so far. If it was answered, a new probe is prepared."""
         now_ms = self._peers.now.now_ms
         if self._id:
             self.delays_ms.append(min(self._answered_ms, now_ms) - self._asked_ms)
@@ -76,7 +76,10 @@ class _Samples(Receiver):
 
     @property
     def frequent_ms(self) -> float:
-        """The greatest delay that SLOW_SAMPLES of the samples have reached, and one of the recent ones."""
+        """Returns the greatest delay that at least SLOW_SAMPLES samples have reached, and also one of the recent samples.
+
+        Returns 0 while there are too few samples.
+        """
         delays_ms = list(self.delays_ms)
         if len(delays_ms) < SLOW_SAMPLES:
             return 0.0
@@ -84,7 +87,9 @@ class _Samples(Receiver):
 
 
 class PeerDelays:
-    """Probes peers in rounds, which its caller begins."""
+    """Finds the peers that answer much more slowly than others. It probes them, and a few *witnesses* for comparison, in
+    rounds.
+    """
 
     def __init__(self, peers: Peers, topology: Topology) -> None:
         self._peers = peers
@@ -94,19 +99,21 @@ class PeerDelays:
 
     @property
     def round_ms(self) -> float:
-        """The time from one round to the next."""
+        """Returns the time from one round of probes to the next, which grows with the number of probed peers and their delay."""
         wanted_ms = max(ROUND_MS_MIN, ROUND_MS_PER_PEER * len(self._samples), ROUND_PER_USUAL * self.usual_ms)
         return min(wanted_ms, ROUND_MS_MAX)
 
     def can_probe(self, peer: NodeId) -> bool:
-        """Returns whether the peer is a live member of this data centre. The way to another one is slow by nature."""
+        """Returns whether the peer is a live, linked member of this data centre. Other data centres are slow by nature."""
         peers = self._peers
         topology = self._topology
         is_nearby = peer in topology.members and peer not in topology.distant
         return is_nearby and peer in peers.links and peer not in peers.dead
 
     def measure(self, suspects: Iterable[NodeId]) -> dict[NodeId, float]:
-        """Runs one round, and returns the delayed peers, each with its delay in milliseconds."""
+        """Runs one round of probes of the suspects and the witnesses. Returns the delayed peers with their delays in
+        milliseconds.
+        """
         witnesses = self._witnesses()
         self._keep_samples_of({*suspects, *witnesses})
         for samples in self._samples.values():
@@ -134,8 +141,10 @@ class PeerDelays:
             self._samples[peer] = _Samples(self._peers, links[peer])
 
     def _witnesses(self) -> list[NodeId]:
-        """Returns one member of each of a few other machines, since the members of this machine do not use its link.
-        If this machine is the only one, any other members serve."""
+        """Returns the peers with which suspects are compared: one member on each of a few other machines in this data centre.
+
+        Members on this machine do not use its network link, so they serve only if there is no other machine.
+        """
         members = self._topology.members
         nearby = {node: machine_of(members[node]) for node in members if node not in self._topology.distant}
         own = nearby.get(self._peers.me)

@@ -37,12 +37,16 @@ PUBLISH_SAVES = 3 * (PUBLISHED_DISK_MARKS + 1)
 
 
 class DiskMarkFile(Protocol):
+    """The file in which a node keeps its own disk marks and those of its peers."""
+
     @property
     def lineage(self) -> Lineage:
-        """Returns what the disk had when the file was opened."""
+        """Returns the disk marks that the file had when it was opened."""
 
     def save(self, lineage: Lineage) -> None:
-        """Returns when it is durable. Raises OSError. A worker calls it."""
+        """Writes the disk marks, and returns when they are durable. It blocks, so a worker thread calls it. It may raise
+        OSError.
+        """
 
 
 class _Waiter(NamedTuple):
@@ -51,10 +55,14 @@ class _Waiter(NamedTuple):
 
 
 class DiskMarks:
-    """It does nothing before `start`, and makes no disk mark before all members can read one (T6)."""
+    """Saves this node's disk marks, tells them to its peers, and stores theirs.
+
+    A disk mark is a counter that rises every few seconds, and so exposes an old copy of a data directory. A *run* is an
+    unbroken series of them. Nothing happens before `start`, or before all members can read disk marks (T6).
+    """
 
     def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
-        """`compute` runs a function in a worker, and calls back with its error."""
+        """Takes `compute`, which runs a function in a worker thread, and calls back with its error or None."""
         self._may_begin = False  # The node has tried all members, and none of them doubts it.
         self._peers = peers
         self._topology = topology
@@ -81,7 +89,10 @@ class DiskMarks:
         self._tick_ms = self._save_ms = self._began_ms = 0.0
 
     def start(self, file: DiskMarkFile, random_bytes: Callable[[int], bytes]) -> None:
-        """`random_bytes` must not depend on the memory of the process, which a snapshot may bring back."""
+        """Takes the saved disk marks from `file`, and starts the timer that makes new ones.
+
+        `random_bytes` must not depend on the memory of the process, which a snapshot may bring back.
+        """
         self._file = file
         self._random_bytes = random_bytes
         self._saved, self._known = file.lineage, dict(file.lineage.known)
@@ -115,8 +126,11 @@ class DiskMarks:
         self._changed.notify()
 
     def publish(self, then: Callable[[], None], asker: Hashable) -> None:
-        """Calls `then` when all members have stored a disk mark that is made after now (V8). It replaces the asker's last
-        call."""
+        """Makes new disk marks, and calls `then` when all other members have stored them (V8).
+
+        It replaces an unfinished call with the same `asker`. If disk marks are not in force, or there is no other member, it
+        calls `then` at once.
+        """
         if not self.is_in_force or len(self._topology.members) == 1:
             then()
             return
@@ -126,7 +140,7 @@ class DiskMarks:
         self._changed.notify()
 
     def ask(self, link: Link) -> int:
-        """Tells the last disk mark over a link. Returns the number of this question, which the answer repeats."""
+        """Sends this node's last disk mark over a link. Returns the number of this question, which the answer repeats."""
         self._number += 1
         disk_mark = self._saved.last if self._witnesses else NO_DISK_MARK
         awaited = (self._first, *(each.counter for each in self._waiters.values()))
@@ -150,7 +164,7 @@ class DiskMarks:
         return self._heard_ms.get(member, -inf)
 
     def adopt(self, known: dict[NodeId, DiskMark]) -> dict[NodeId, DiskMark]:
-        """Takes the disk marks that a peer knows of the members of which this node has none, and returns these."""
+        """Takes from `known` the disk marks of the members of which this node has none. Returns those that it has taken."""
         missing = self._members - self._known.keys() - {self._peers.me}
         adopted = {member: disk_mark for member, disk_mark in known.items() if member in missing and disk_mark.counter}
         for member, disk_mark in adopted.items():
@@ -158,7 +172,7 @@ class DiskMarks:
         return adopted
 
     def apply_topology(self) -> set[NodeId]:
-        """Forgets former members, and returns the new ones."""
+        """Forgets the disk marks of former members, and returns the members that are new in the topology."""
         before = self._members
         self._members = set(self._topology.members)
         for member in before - self._members:
@@ -192,6 +206,10 @@ class DiskMarks:
             self._changed.notify()
 
     def _go_on(self) -> float:
+        """Tells peers the last disk mark, ends the calls of `publish` that are done, and begins a save if one is due.
+
+        Returns the time at which it has to run again.
+        """
         peers = self._peers
         now_ms = self._peers.now.now_ms
         if not self.is_in_force or peers.me not in self._members:
@@ -215,7 +233,11 @@ class DiskMarks:
         return self._save_ms if now_ms < self._save_ms < self._tick_ms else self._tick_ms
 
     def _next_witnesses(self) -> list[Link]:
-        """Returns the witnesses of the run that the next disk mark belongs to, or none if there may be no disk mark yet."""
+        """Returns the links that witness the run to which the next disk mark belongs, or [] if none may be made yet.
+
+        The present run goes on if one of its links has answered. A new run begins only when all of these are gone, and a
+        majority has answered.
+        """
         peers = self._peers
         if any(self._answered.get(link.peer) is link for link in self._witnesses):
             return self._witnesses

@@ -20,6 +20,8 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Handshake:
+    """Makes this node's Hello, the first frame on a link, and checks the Hellos of peers."""
+
     def __init__(
         self,
         member: Member,
@@ -41,7 +43,10 @@ class Handshake:
         self._now = now
 
     def hello(self) -> Hello:
-        """The first frame on every link. Its epoch is on the disk, because peers rely on it (`Paxos.has_document`)."""
+        """Returns this node's Hello, the first frame on every link.
+
+        It has the epoch that is saved on the disk, because peers rely on that (`Paxos.has_document`).
+        """
         document = self._topology.document
         cluster = document.cluster if document is not None else b""
         member = self._member
@@ -60,7 +65,10 @@ class Handshake:
         )
 
     def check_hello(self, hello: Hello, link: Link | None = None) -> str | Copy | None:
-        """Returns why the link of this Hello has to be closed, or None."""
+        """Returns why the link of a peer's Hello has to be closed, or None if it is accepted.
+
+        From an accepted Hello, this node learns the peer's format, epoch and stamp.
+        """
         if hello.version != messages.PROTOCOL_VERSION:
             return f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}: {UPGRADE}"
         document = self._topology.document

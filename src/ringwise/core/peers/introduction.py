@@ -22,7 +22,10 @@ from ringwise.core.peers.messages import Hello, NodeId
 
 
 class Introduction:
-    """It bars nobody before `require`. It gets only Hellos that the copy guard has accepted."""
+    """Keeps a node that has moved to a new address from linking with its cluster, until its seeds show that it belongs there.
+
+    It bars nobody before `require`. It gets only Hellos that the copy guard has accepted.
+    """
 
     def __init__(self, member: Member, topology: Topology) -> None:
         self._member = member
@@ -47,18 +50,22 @@ class Introduction:
         return any(member.address == address for member in self._topology.members.values())
 
     def note_seed(self, hello: Hello) -> None:
-        """Takes the Hello of the node that answers at a seed."""
+        """Notes the processes that a seed has links to, from the seed's Hello. That may be the introduction."""
         if hello.origin is not None and hello.node != self._member.id:
             self._known_to_seeds[hello.node] = {hello.origin.process, *hello.origin.linked.values()}
             self.admits(hello)
 
     def note_caller(self, hello: Hello) -> None:
-        """Takes the Hello of a node that has dialled this one."""
+        """Ends the wait for an introduction if the node that has dialled this one is an established member."""
         if self.is_pending and self._is_established(hello):
             self._is_required = False
 
     def admits(self, hello: Hello) -> bool:
-        """Returns whether this node may link with the sender. If a seed knows an established sender, that is the introduction."""
+        """Returns whether this node may link with the sender of a Hello.
+
+        While it needs an introduction, it may not link with an established member, unless a seed knows that member's process.
+        That counts as the introduction.
+        """
         if not self.is_pending or hello.origin is None or not self._is_established(hello):
             return True
         if any(hello.origin.process in known for known in self._known_to_seeds.values()):

@@ -70,7 +70,9 @@ class _Reader:
 
 
 class KeptReplies:
-    """Those that this node keeps, and those that it reads."""
+    """Keeps long replies for the clients of other nodes and sends them piece by piece, and reads such replies from other
+    nodes.
+    """
 
     def __init__(self, peers: Peers, timeout_ms: float, started_ms: int) -> None:
         self._peers = peers
@@ -84,7 +86,7 @@ class KeptReplies:
     # -- at the owner
 
     def keep(self, source: Source, stored_bytes: int) -> bytes:
-        """Returns the ticket."""
+        """Keeps the source of a long reply, and returns the encoded ticket with which the client's node asks for its pieces."""
         name = b"%d.%d" % (self._started_ms, self._peers.next_id())
         self.kept[name] = _Kept(source, self._now.now_ms)
         self._timer.after(CHECK_SHARE * self._timeout_ms)
@@ -111,7 +113,10 @@ class KeptReplies:
     # -- at the node of the client
 
     def open(self, ticket: Ticket, is_wanted: Callable[[], bool]) -> Source:
-        """The owner keeps the reply while it is wanted."""
+        """Returns a source that gets the pieces of a ticket's reply from the node that keeps it.
+
+        That node is told to keep the reply as long as `is_wanted` returns True.
+        """
         if ticket.owner == self._peers.me and (kept := self.kept.pop(ticket.name, None)):
             return kept.source
         self._readers.append(reader := _Reader(self, ticket, is_wanted, self._now.now_ms))
@@ -133,6 +138,10 @@ class KeptReplies:
         then(piece)
 
     def _check(self) -> float:
+        """Drops the replies that nobody asks for, fails the readers that get no answer, and renews the replies still wanted.
+
+        Returns the time of the next check.
+        """
         now_ms = self._now.now_ms
         old_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms * self._now.slowness
         self.kept = {name: each for name, each in self.kept.items() if each.asked_ms > old_ms}

@@ -16,19 +16,19 @@ class Link(Protocol):
     outbox: list[bytes]
 
     def flush(self) -> bool:
-        """Sends the outbox with one write, and clears it. False if the link is broken or its buffer too full (B3)."""
+        """Sends the outbox with one write, and clears it. Returns False if the link is broken or its buffer is too full (B3)."""
         ...
 
     def connected(self) -> bool:
-        """Whether the connection stands, even if its buffer is full."""
+        """Returns whether the connection is open, even if its buffer is full."""
         ...
 
     def abort(self) -> None:
-        """Breaks the connection. Its node hears of that in a later turn."""
+        """Breaks the connection. This node is told that the link is down in a later turn."""
         ...
 
     def ready(self) -> bool:
-        """Whether the connection stands, and its buffer has room."""
+        """Returns whether the connection is open, and its buffer has room."""
         ...
 
 
@@ -41,7 +41,7 @@ class Receiver(Protocol):
 
 
 class Request:
-    """A `Receiver` whose answers are awaited."""
+    """A request that was sent to a peer with a deadline. It receives the answers, or is told that none will come."""
 
     __slots__ = ()
 
@@ -53,29 +53,32 @@ class Request:
 
     @property
     def origin_id(self) -> int:
-        """The id with which its operations began. Quiescence waits for the request as for that one (V8)."""
+        """Returns the request id under which this request's operations began.
+
+        Tombstone collection waits for the request as if it had that id (V8).
+        """
         return self.id
 
     @property
     def row_keys(self) -> Sequence[bytes]:
-        """The keys for which the order of requests matters."""
+        """Returns the keys on which this request must not overtake earlier requests to the same peer."""
         return ()
 
     @property
     def is_awaited(self) -> bool:
-        """Whether an operation still waits for the answer."""
+        """Returns whether an operation still waits for the answer to this request."""
         return True
 
     @abstractmethod
     def answer(self, link: Link, message: Answer) -> None:
-        """See `Receiver`."""
+        """Handles an answer of the peer, which may be partial. Ignores an answer of an unexpected type."""
 
     def lost(self, peer: NodeId) -> None:
-        """The peer will not answer: the link broke, or the request was not sent in time."""
+        """Handles the news that the peer will not answer, because the link broke or the request was not sent in time."""
 
     def not_sent(self, peer: NodeId) -> None:
-        """The request has waited for room at the peer, and will not leave this node."""
+        """Handles the news that the request, which has waited for room at the peer, will never leave this node."""
         self.lost(peer)
 
     def forgotten(self, peer: NodeId) -> None:
-        """The peer was silent for two deadlines, so its answer is no longer awaited."""
+        """Handles the news that the answer is no longer awaited, because the peer was silent for two request timeouts."""

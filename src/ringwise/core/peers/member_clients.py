@@ -15,6 +15,8 @@ After: TypeAlias = Callable[[Callable[[], None]], None]  # calls back after a re
 
 
 class MemberClients:
+    """Asks the other members about their client connections, and answers their questions about those of this node."""
+
     def __init__(self, peers: Peers, topology: Topology, after_timeout: After) -> None:
         self._peers = peers
         self._topology = topology
@@ -22,14 +24,20 @@ class MemberClients:
         self._answer: Callable[[Connections], tuple[int, str]] = lambda _: (0, "")
 
     def serve(self, answer: Callable[[Connections], tuple[int, str]]) -> None:
-        """The node's server has begun. `answer` returns how many connections were meant, and their lines."""
+        """Sets the function that answers other members, once the server runs.
+
+        `answer` returns how many connections match, and their lines as CLIENT LIST shows them.
+        """
         self._answer = answer
 
     def receive(self, link: Link, message: AskClients) -> None:
         self._peers.post(link, encode(ClientsReply(message.id, *self._answer(message.connections))))
 
     def ask(self, connections: Connections, done: Done) -> None:
-        """Asks the members that are up."""
+        """Asks the other members that are up about matching connections.
+
+        When all have answered, or after a request timeout, `done` gets the answers and whether any is missing.
+        """
         peers = self._peers
         members = peers.up(self._topology.members)
         if not members:

@@ -69,9 +69,8 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     lineage: Lineage
     linked: dict[NodeId, bytes]  # The sender has links to these processes of other members.
     duplicates: list[bytes]  # The linked process of their member has answered since these have said Hello.
-    heals: bool = (
-        False  # Healing can refill the members that are down, so an outdated one may set its data aside (T10).
-    )
+    # Healing can refill the members that are down, so an outdated one may set its data aside (T10).
+    heals: bool = False
     # The sender's document has these, so a refused directory can say where the other one ran. Release 0.8.0 skips the field.
     addresses: dict[NodeId, tuple[str, int]] = {}
 
@@ -131,7 +130,10 @@ class SyncedWrite(Write, frozen=True, tag=114):
 
 
 class SpareWrite(Write, frozen=True, tag=115):
-    """The same for an owner that the majority does not need. It answers before its sync, so the answer is no vote."""
+    """A write of linearizable keys for an owner that the majority does not need.
+
+    The owner answers before its sync, so its answer is no vote.
+    """
 
 
 class WriteReply(Answer, frozen=True, tag=3):
@@ -158,7 +160,7 @@ class RelayWrite(Write, frozen=True, tag=28):
 
 
 class RelayReply(Answer, frozen=True, tag=29):
-    """The answer of one of these others; None if the relay cannot reach it."""
+    """An owner's answer to a write that a relay has passed on. `reply` is None if the relay cannot reach that owner."""
 
     owner: NodeId
     reply: WriteReply | None
@@ -175,7 +177,7 @@ class Read(_Request, frozen=True, tag=4):
 
 
 class FallbackRead(Read, frozen=True, tag=127):
-    """The same for a fallback node (R2)."""
+    """A read that a fallback node is to answer in the place of owners that are down (R2)."""
 
     absent: tuple[NodeId, ...] = ()  # the owners that the asking node does not reach
 
@@ -228,7 +230,7 @@ class Forward(_Request, frozen=True, tag=6):
 
 
 class StillWaiting(_Message, frozen=True, tag=210):
-    """Brings these fields of an unanswered Forward up to date (R22)."""
+    """Updates for how long the sender waits for an unanswered Forward, and which of its operations are abandoned (R22)."""
 
     id: int
     wall_ms: int
@@ -267,7 +269,7 @@ class GetPiece(_Message, frozen=True, tag=80):
 
 
 class Piece(Answer, frozen=True, tag=81):
-    """It has no data after the last one, or with the code and the text of an error."""
+    """One piece of a long reply. Its data is empty after the last piece, and if `code` and `text` tell of an error."""
 
     data: bytes
     code: str
@@ -283,9 +285,8 @@ class Scan(_Request, frozen=True, tag=8):
     limit: int
     judge: bool = False  # with a verdict on each
     pattern: bytes = b"*"
-    unskipped: list[int] | None = (
-        None  # The owner may skip any other slot that has only dead records; with None, no slot.
-    )
+    # The owner may skip any other slot that has only dead records. With None, it may skip no slot.
+    unskipped: list[int] | None = None
 
 
 class ScanReply(Answer, frozen=True, tag=9):
@@ -363,11 +364,11 @@ class DigestsReply(Answer, frozen=True, tag=13):
 
     @property
     def whole(self) -> bool:
-        """Whether there is a digest for every row."""
+        """Returns whether the reply has a digest for every row key."""
         return len(self.digests) == DIGEST_BYTES * len(self.row_keys)
 
     def by_row(self) -> dict[bytes, bytes]:
-        """Digests by row key."""
+        """Returns the digests in a dictionary by row key."""
         at = range(0, len(self.digests), DIGEST_BYTES)
         return {row_key: self.digests[i : i + DIGEST_BYTES] for row_key, i in zip(self.row_keys, at, strict=True)}
 
@@ -519,11 +520,11 @@ class Quiesce(_Request, frozen=True, tag=17):
 
 
 class QuiesceReply(Answer, frozen=True, tag=18):
-    """They have ended."""
+    """Says that the operations which were under way when `Quiesce` came have ended."""
 
 
 class QuiesceWithout(_Request, frozen=True, tag=140):
-    """Asks the same as `Quiesce`, but hints for the absent members may stay (V12)."""
+    """Asks a member to answer when its present operations have ended. Hints for the absent members may stay (V12)."""
 
     absent: list[NodeId]
 
@@ -616,7 +617,7 @@ class AcquireLease(_Request, frozen=True, tag=30):
 
 
 class Granted(_Message, frozen=True, tag=31):
-    """The sender of a AcquireLease holds these keys. It waits for the others, which later messages with this id grant."""
+    """Grants the leases of these keys to the sender of an AcquireLease. Later messages with this id grant the other keys."""
 
     id: int
     checksums: dict[bytes, bytes]  # by row key
@@ -648,7 +649,7 @@ class BarrierRequest(_Message, frozen=True, tag=111):
 
 
 class BarrierReply(_Message, frozen=True, tag=112):
-    """The sender of the write barrier has acknowledged the earlier writes in its slots."""
+    """Says that the sender has acknowledged its earlier writes in the slots of a `BarrierRequest`."""
 
     id: int
 
@@ -952,9 +953,8 @@ class Watch(_Message, frozen=True, tag=125):
 class KeyChange(NamedTuple):
     row_key: bytes
     watch: int
-    checksum: (
-        bytes  # of the new record; empty if the key has expired, or is no longer watched. For `OF_EXPIRY`, its time
-    )
+    # That of the new record, or empty if the key has expired or is no longer watched. For `OF_EXPIRY`, it is the time.
+    checksum: bytes
 
 
 class Changed(_Message, frozen=True, tag=126):
@@ -979,12 +979,12 @@ decode = _message_decoder.decode  # for the body of a frame
 
 
 def encode_large(write: Write) -> LargeFrame:
-    """As `encode`, but it does not copy the chunk."""
+    """Encodes a write as a frame in several pieces, so that its large chunk is not copied."""
     body = _encode(msgspec.structs.replace(write, chunk=b""))
     tail = _encode(write.owner)
     return LargeFrame(body[: -len(tail) - len(_encode(b""))], bytes_header(write.chunk), write.chunk, tail)
 
 
 def encode(message: Message) -> bytes:
-    """A message as a frame."""
+    """Encodes a message as a frame."""
     return frame(_encode(message))

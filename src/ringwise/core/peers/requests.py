@@ -30,7 +30,10 @@ OVERDUE_SHARE = 0.05  # of a request timeout: between two looks at a peer that h
 
 
 class Peers:
-    """The other members, as a coordinator uses them."""
+    """This node's links to the other members: it sends requests, hands answers to them, and knows which members are up.
+
+    A peer is *late* while its oldest unanswered request is past the deadline. Large requests wait in a *window* (window.py).
+    """
 
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = ("__dict__", "_outstanding", "_queues", "_timer", "_unsent", "last_id", "links", "me", "now", "sent_to")
@@ -39,15 +42,17 @@ class Peers:
         self.me = me
         self._config = config
         self._large = config.frame_bytes_large
-        self.links: dict[NodeId, Link] = {}  # that this node dialled
+        self.links: dict[NodeId, Link] = {}  # the links that this node has dialled
         # Links that a peer dialled, and sent Paxos or gossip over. This node may be unable to dial some of these peers.
         self.incoming: dict[NodeId, Link] = {}
         self.round_trips_ms: dict[NodeId, float] = {}  # measured when clocks are compared (clock_skew.py)
-        self.clocks_ms: dict[NodeId, float] = {}  # then, too: the wall clock of each, minus this node's monotonic clock
+        self.clocks_ms: dict[NodeId, float] = {}  # by peer: its wall clock minus this node's monotonic clock
         self._distant = distant  # members in other data centres
         self.late: set[NodeId] = set()
-        self.quiet: list[NodeId] = []  # that owe an answer, and have given none for QUIET_SHARE of the deadline
-        self.silent: set[NodeId] = set()  # for a whole deadline. They stay late when their requests are given up
+        self.quiet: list[NodeId] = []  # peers that owe an answer, and have given none for QUIET_SHARE of the deadline
+        self.silent: set[NodeId] = (
+            set()
+        )  # peers without any answer for a whole deadline. They stay late until they answer
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
         self._unavailable: set[NodeId] = set()  # late or dead: one look-up for each group of operations
         self._outstanding: dict[NodeId, dict[int, Request]] = {}  # by peer and request id, the oldest first
@@ -71,32 +76,32 @@ class Peers:
         self._lost_ms = -inf  # This is when the last link broke to a peer that was up, or when this node started.
         self.timers.after(0, self._note_loss)
         self._quiet_ms = QUIET_SHARE * config.request_timeout_ms
-        self._standing: object = set(), [], set()  # of the peers, as the protocols know it
-        # When the last of them were asked for, and when they came.
+        self._standing: object = set(), [], set()  # the unavailable, quiet and full peers, as last announced
+        # By peer: when its last slow answers were asked for, and when they came.
         self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
 
     def next_id(self) -> int:
-        """A request id that is unique in this run of the node."""
+        """Returns a new request id, which is unique in this run of the node."""
         self.last_id += 1
         return self.last_id
 
     @property
     def awaits_answers(self) -> bool:
-        """Whether any request with a deadline is unanswered."""
+        """Returns whether any request with a deadline is unanswered."""
         return any(self._outstanding.values())
 
     def owes_answer(self, peer: NodeId) -> bool:
         return bool(self._outstanding.get(peer))
 
     def has_pending(self, last_id: int) -> bool:
-        """Whether a request with an id up to this one is unanswered."""
+        """Returns whether a request with an id up to `last_id` is unanswered, or still waits to be sent."""
         sent = (request for requests in self._outstanding.values() for request in requests.values())
         return any(request.origin_id <= last_id for request in sent) or any(
             window.has_request(last_id) for peer in self._queues for window in self._windows[peer]
         )
 
     def unanswered(self, peer: NodeId) -> Iterable[Request]:
-        """The requests that were sent to a peer that is up."""
+        """Returns the requests that a peer has not answered yet, the oldest first. The peer must have a link."""
         return self._outstanding[peer].values()
 
     def post(self, link: Link, frame: bytes) -> None:
@@ -114,7 +119,10 @@ class Peers:
                 return
 
     def ask(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Sends a request, now or when the peer has room for it (B3). False if it cannot be sent: there will be no answer."""
+        """Sends a request to a peer, in this turn or when the peer has room for it (B3).
+
+        Returns False if the request cannot be sent. Then there will be no answer.
+        """
         # hot path
         link = self.links.get(peer)
         if link is None:
@@ -128,6 +136,7 @@ class Peers:
         return True
 
     def _ask_in_order(self, link: Link, request: Request, frame: Frame) -> bool:
+        """Sends a request now if the peer's window allows it, and otherwise queues it. Returns False if it can do neither."""
         peer = link.peer
         window = self._windows[peer][request.nested]
         self._with_windows.add(peer)
@@ -154,7 +163,7 @@ class Peers:
         self._timer.after(self._quiet_ms)
 
     def congested(self, slow: Container[NodeId] = ()) -> bool:
-        """Whether so much waits for a peer that is up that the node should not read from clients that send much.
+        """Returns whether so much waits for a peer that is up that the node should stop reading from clients that send much.
 
         Writes to another data centre do not count: clients here do not wait for it (R10). Nor do writes to one of the `slow`
         members, if the other owners have been enough for them (R6).
@@ -171,12 +180,12 @@ class Peers:
         return False
 
     def full(self, peer: NodeId) -> bool:
-        """Whether so much waits for the peer that it gets no more requests."""
+        """Returns whether so many bytes are queued for the peer that it gets no more requests."""
         most = self._config.queue_bytes_max
         return peer in self._queues and any(window.queued_bytes >= most for window in self._windows[peer])
 
     def flush(self) -> None:
-        """Ends the turn: one write for each link that has frames."""
+        """Sends the frames of this turn, with one write for each link, including queued requests that have room now."""
         if self._queues:
             self._send_queued()
         if links := self._unsent:
@@ -195,7 +204,11 @@ class Peers:
                 self._queues.discard(peer)
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """One peer nearby at a time gets a huge request."""
+        """Returns whether a queued request may be sent now. Only a huge one may not: one peer nearby gets such a request at a
+        time.
+
+        If a huge request may go, this notes it as the one that is under way.
+        """
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True
         (other, request_id) = self._huge
@@ -206,18 +219,19 @@ class Peers:
         return True
 
     def ask_in_background(self, link: Link, request_id: int, receiver: Receiver, frame: bytes) -> None:
-        """Sends a request without a deadline, because the peer may have to read its disk first. So the peer is never late for it,
-        and
-        the receiver does not hear if there is no answer."""
+        """Sends a request without a deadline, for work for which the peer may have to read its disk first.
+
+        The peer never counts as late for it, and the receiver is not told if no answer comes.
+        """
         self._background[link.peer, request_id] = receiver
         self.post(link, frame)
 
     def end_in_background(self, peer: NodeId, request_id: int) -> None:
-        """Ignores further answers to such a request."""
+        """Stops passing on the answers to a request that was sent by `ask_in_background`."""
         self._background.pop((peer, request_id), None)
 
     def receive(self, link: Link, answer: Answer) -> None:
-        """Hands an answer to its request. Ignores one that is late, or came before."""
+        """Hands a peer's answer to the request that asked for it. Ignores the answer if that request has ended."""
         # hot path
         peer = link.peer
         if peer in self._outstanding:
@@ -229,7 +243,7 @@ class Peers:
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
-        """The peer has answered all of this request."""
+        """Ends a request: it is no longer awaited, and frees its room in the peer's window. A slow answer is noted."""
         # hot path
         if peer in self._outstanding:
             request = self._outstanding[peer].pop(request_id, None)
@@ -249,14 +263,17 @@ class Peers:
             self.new_suspect.notify()
 
     def renew(self, peer: NodeId, request: Request) -> None:
-        """The peer is known to work on this request, so its deadline counts from now."""
+        """Restarts the deadline of a request, because the peer is known to be working on it."""
         request.started_ms = self.now.now_ms  # type: ignore[misc]  # each kind of request has this slot
         if self._outstanding[peer].pop(request.id, None) is not None:
             self._outstanding[peer][request.id] = request
             self._windows[peer][request.nested].end(request.id)
 
     def waited_ms(self, peer: NodeId, since_ms: float) -> float:
-        """For how long this node has had to wait for the peer since then, by its last slow answers and those that it owes."""
+        """Returns for how many milliseconds since `since_ms` this node has been waiting for answers of the peer.
+
+        It counts the peer's last slow answers and its oldest unanswered request.
+        """
         oldest = next(iter(self._outstanding.get(peer, {}).values()), None)
         waits = [*self._slow_answers.get(peer, ()), *([(oldest.started_ms, self.now.now_ms)] if oldest else ())]
         total_ms = 0.0
@@ -266,7 +283,7 @@ class Peers:
         return total_ms
 
     def link_up(self, link: Link) -> None:
-        """A dialled link is ready. It replaces an earlier one to the same peer."""
+        """Registers a link that this node has dialled. It replaces an earlier link to the same peer, whose requests are lost."""
         if link.peer in self.links:
             self.link_down(self.links[link.peer])
         self.links[link.peer] = link
@@ -277,7 +294,7 @@ class Peers:
         self.timers.wake_all()
 
     def link_down(self, link: Link) -> None:
-        """Tells all requests on this link that there will be no answer."""
+        """Removes a broken link, and tells all requests on it that there will be no answer."""
         if self.links.get(link.peer) is not link:
             return
         if link.peer not in self._unavailable:
@@ -298,12 +315,15 @@ class Peers:
 
     @property
     def has_just_lost_link(self) -> bool:
-        """Says whether a majority that is missing now may have been there within the last request timeout."""
+        """Returns whether a link to a peer that was up has broken, or this node has started, within the last request timeout.
+
+        Then a majority that is missing now may just have been there.
+        """
         is_breaking = not all(link.connected() or peer in self._unavailable for peer, link in self.links.items())
         return is_breaking or self.now.now_ms < self._lost_ms + self._config.request_timeout_ms
 
     def set_dead(self, dead: Iterable[NodeId]) -> None:
-        """Takes over the members that gossip calls dead or left."""
+        """Replaces the set of members that gossip calls dead or left."""
         self.dead = frozenset(dead)
         self._unavailable = self.late | self.dead
         self.timers.wake_all()
@@ -313,18 +333,21 @@ class Peers:
         self._timer.run()
 
     def is_up(self, peer: NodeId) -> bool:
-        """Whether this peer should get requests."""
+        """Returns whether a peer should get requests: it is connected, and neither late nor dead. This node is always up."""
         if peer == self.me:
             return True
         link = self.links.get(peer)
         return link is not None and peer not in self._unavailable and link.connected()
 
     def may_answer(self, peer: NodeId) -> bool:
-        """Whether it is up, or only late. After a partition, TCP may take seconds to send again on a link that has stood."""
+        """Returns whether a peer has a link and is not called dead, even if it is late.
+
+        After a partition, TCP may take seconds to send again on a link that has stayed open.
+        """
         return peer == self.me or (peer in self.links and peer not in self.dead)
 
     def doubtful(self, members: Mapping[NodeId, object]) -> set[NodeId]:
-        """The members that are down, or get no more requests."""
+        """Returns the other members that are down, and the peers whose queues are too full for more requests."""
         # hot path
         doubtful = members.keys() - self.links
         doubtful.discard(self.me)
@@ -333,15 +356,16 @@ class Peers:
         return doubtful
 
     def is_free(self, peer: NodeId) -> bool:
-        """Whether it is up and no request waits for it, so background work does not delay any."""
+        """Returns whether the peer is up, and has room and no queued requests, so that background work delays no request."""
         return self.is_up(peer) and peer not in self._queues and (peer == self.me or self.links[peer].ready())
 
     def up(self, owners: Iterable[NodeId]) -> list[NodeId]:
-        """The owners that are up, without this node."""
+        """Returns those of the owners that are up, without this node."""
         return [owner for owner in owners if owner != self.me and self.is_up(owner)]
 
     def _find_late(self) -> float:
-        """Finds out which peers are late: their oldest request is past its deadline.
+        """Updates which peers are late, because their oldest request is past its deadline. Returns the time of the next
+        check.
 
         A request that is twice as old is forgotten, because its sender has given up. Otherwise one lost answer would make the
         peer late as long as the link stands.
@@ -384,13 +408,16 @@ class Peers:
         return SOON if self._queues else due_ms
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
-        """Whether the peer still answers, and owes only `nested` requests from before this time, such as steps on a busy key."""
+        """Returns whether the peer has answered since `since_ms`, and all its older unanswered requests are `nested`.
+
+        Such a peer is not late. It waits for other nodes, for example with steps on a busy key.
+        """
         sent_ms = self._windows[peer][False].sent_ms
         return self.heard_ms.get(peer, -inf) >= since_ms and all(
             request.nested or sent_ms(request) >= since_ms for request in self._outstanding[peer].values()
         )
 
     def _oldest_ms(self, peer: NodeId, requests: dict[int, Request]) -> float:
-        """When the oldest unanswered request was sent; infinity if there is none."""
+        """Returns the time at which the peer's oldest unanswered request was sent, or infinity if there is none."""
         oldest = next(iter(requests.values()), None)
         return inf if oldest is None else self._windows[peer][oldest.nested].sent_ms(oldest)

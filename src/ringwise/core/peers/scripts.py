@@ -29,7 +29,7 @@ def digest_of(text: bytes) -> bytes:
 
 
 class _Texts(dict[bytes, bytes]):
-    """Forgets the oldest."""
+    """The texts of scripts by their SHA-1. Beyond SCRIPTS_MAX texts or BYTES_MAX bytes, the oldest are dropped."""
 
     size = 0
 
@@ -42,7 +42,10 @@ class _Texts(dict[bytes, bytes]):
 
 
 class Scripts:
-    """`load`, `fetch` and `flush` call back when all members that are up have answered, or are past the deadline."""
+    """This node's cache of Lua scripts, which it shares with the other members, and what it has learned from their runs.
+
+    `load`, `fetch` and `flush` call back when all members that are up have answered, or are past the deadline.
+    """
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, later: Callable[[Work], None]) -> None:
         self._peers = peers
@@ -62,11 +65,11 @@ class Scripts:
         return self._loaded.get(digest, self._seen.get(digest))
 
     def note(self, text: bytes) -> None:
-        """On this node alone."""
+        """Caches the text of a script on this node alone."""
         self._seen.add(text)
 
     def has_published(self, text: bytes) -> bool:
-        """In its last run for a client of this node."""
+        """Returns whether the script published a message in its last run for a client of this node."""
         return bool(self._publishers) and xxh3_64_intdigest(text) in self._publishers
 
     def note_run(self, text: bytes, has_published: bool) -> None:
@@ -78,7 +81,7 @@ class Scripts:
             self._publishers = {xxh3_64_intdigest(text)}
 
     def has_crossed(self, text: bytes) -> bool:
-        """Whether it has needed keys of several groups for a client of this node (R17)."""
+        """Returns whether the script has needed keys of several groups in a run for a client of this node (R17)."""
         return bool(self._crossing) and xxh3_64_intdigest(text) in self._crossing
 
     def note_crossing(self, text: bytes, written_keys: Sequence[int]) -> None:
@@ -87,7 +90,7 @@ class Scripts:
         self._crossing[xxh3_64_intdigest(text)] = written_keys
 
     def written_keys(self, text: bytes) -> Sequence[int]:
-        """Of such a script: the positions among its keys of those that were last noted as written."""
+        """Returns the indexes of the keys that a script across groups was last noted to write, or () if nothing was noted."""
         return self._crossing.get(xxh3_64_intdigest(text), ())
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:
@@ -95,7 +98,7 @@ class Scripts:
         self._ask(False, [text], [], done)
 
     def fetch(self, digests: Sequence[bytes], done: Callable[[], None]) -> None:
-        """Afterwards, `get` finds those that another member has."""
+        """Asks the other members for the scripts with these SHA-1 digests, caches those that they have, and calls `done`."""
         self._ask(False, [], list(digests), done)
 
     def flush(self, done: Callable[[], None]) -> None:

@@ -31,6 +31,8 @@ def send_probe(peers: Peers, link: Link, request_id: int, receiver: Receiver, ep
 
 @dataclass(eq=False)
 class _Silence(Receiver):
+    """A peer's present silence, and the receiver of the probes that are sent to end it."""
+
     link: Link
     id: int  # of its probes
     noticed_ms: float
@@ -39,11 +41,11 @@ class _Silence(Receiver):
     probed_ms: float = -inf
 
     def answer(self, link: Link, message: Answer) -> None:
-        """`Peers.heard_ms` has the time of any answer, which is all that matters."""
+        """Does nothing, because `Peers.heard_ms` already has the time of any answer, which is all that matters."""
 
 
 class SilentPeers:
-    """Probes the peers that owe an answer, and keeps `Peers.silent`."""
+    """Probes the peers that owe an answer and send nothing, and marks them in `Peers.silent` after a request timeout."""
 
     def __init__(self, peers: Peers, topology: Topology, config: NodeConfig) -> None:
         self._peers = peers
@@ -57,7 +59,7 @@ class SilentPeers:
         self.doubt(message.node)
 
     def doubt(self, peer: NodeId) -> None:
-        """Another member gets no answer from it."""
+        """Begins to probe a peer, because another member gets no answer from it."""
         self._notice(peer, TELL_SHARE, is_told=True)
         self._timer.wake()
 
@@ -83,6 +85,7 @@ class SilentPeers:
         return due_ms
 
     def _go_on(self, peer: NodeId, silence: _Silence) -> float:
+        """Probes a silent peer, and in due time tells the other members and marks it as silent. Returns when to look again."""
         peers = self._peers
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms * self._now.timeout_factor

@@ -19,7 +19,10 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Tally(Struct, eq=False):
-    """Who has answered for each position. A node has the same vote at all positions that it is asked for."""
+    """Counts which nodes have answered for each operation of a batch, and reports an operation when it has `need` votes.
+
+    An operation is identified by its *position* in the batch. A node has the same vote at all positions that it is asked for.
+    """
 
     _sets: Sequence[Replicas]  # of each position
     need: int
@@ -36,7 +39,9 @@ class Tally(Struct, eq=False):
         self.positions = range(self.count)
 
     def add(self, node: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        """Counts the answer of a node for these positions. Returns those that have enough votes now."""
+        """Counts the answer of a node for these positions. Returns the positions that have reached enough votes by this
+        answer.
+        """
         # hot path
         if not (self.open and positions):
             return ()
@@ -73,26 +78,26 @@ class Tally(Struct, eq=False):
 
     @property
     def is_uniform(self) -> bool:
-        """Whether all positions have had the same answers."""
+        """Returns whether all positions have had the same answers so far, and none was closed singly."""
         return not self._lacking
 
     def _known(self, node: NodeId) -> Collection[int]:
-        """The positions for which a node has answered, in a form that finds one at once."""
+        """Returns the positions for which a node has answered. A list is first replaced by a set, for quick look-ups."""
         positions = self._answers[node]
         if isinstance(positions, list):
             positions = self._answers[node] = set(positions)
         return positions
 
     def answered(self, position: int) -> set[NodeId]:
-        """The nodes that have answered for this position."""
+        """Returns the nodes that have answered for this position."""
         return {node for node in self._answers if position in self._known(node)}
 
     def acknowledged(self, position: int) -> int:
-        """Their votes."""
+        """Returns the number of votes that the answers for this position add up to."""
         return self._sets[position].votes(self.answered(position), self._reading) if self._lacking else self._least
 
     def close(self, position: int) -> bool:
-        """Stops counting for a position, so it is never reported. False if it was already reported or closed."""
+        """Stops counting for a position, so that `add` never reports it. Returns False if it was already reported or closed."""
         if not self.is_open(position):
             return False
         self._lacking = self._lacking or [self.need - self._least] * self.count
@@ -101,16 +106,16 @@ class Tally(Struct, eq=False):
         return True
 
     def is_open(self, position: int) -> bool:
-        """Whether it still lacks answers."""
+        """Returns whether the position still waits for answers: it has neither enough votes, nor was it closed."""
         return self.open > 0 and (not self._lacking or self._lacking[position] > 0)
 
     def unreached(self) -> Sequence[int]:
-        """The positions that still lack answers."""
+        """Returns the positions that still wait for answers."""
         return self.positions if self.open == self.count else list(filter(self.is_open, self.positions))
 
 
 def new_positions(missing: set[int], positions: Sequence[int]) -> list[int]:
-    """The positions of an answer (empty: all missing ones) that are still `missing`, from which they are removed.
+    """Removes the answered `positions` from `missing`, and returns those that were in it. An empty `positions` means all.
 
     The check is necessary because a frame may arrive twice, and then a position is answered twice.
     """

@@ -12,7 +12,10 @@ from ringwise.core.peers.requests import Peers
 
 
 def sync_topology(peers: Peers, topology: Topology, link: Link, reasons: Container[int]) -> None:
-    """`reasons`: why the peer refused. BEHIND: sends it the document. STALE: asks for its document. Other reasons are ignored."""
+    """Brings the topologies of this node and a peer into line, after the peer has refused a request for these `reasons`.
+
+    For BEHIND, it sends the peer this node's document. For STALE, it asks for the peer's document. Other reasons are ignored.
+    """
     if BEHIND in reasons and topology.document is not None:
         peers.post(link, encode(Learn(topology.document.encode())))
     if STALE in reasons:

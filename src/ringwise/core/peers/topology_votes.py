@@ -14,7 +14,10 @@ from ringwise.core.status_conditions import Conditions
 
 
 class TopologyVotes:
-    """`compute` runs a function in a worker, and calls back with its error."""
+    """Sends the messages of the topology's Paxos, each only after the state behind it is on the disk.
+
+    `compute` runs a function in a worker thread, and calls back with its error or None.
+    """
 
     def __init__(
         self,

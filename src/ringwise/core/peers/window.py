@@ -24,7 +24,7 @@ PAUSE_RUNS = 2  # of the timers. The first one is overdue by then, and comes bef
 
 
 class Window:
-    """The large requests of one kind to one peer: those that wait, and those that are unanswered."""
+    """The flow control for large requests to one peer: it queues them while too many bytes are unanswered."""
 
     __slots__ = ("_bytes_max", "_keys", "_pause_runs", "_queue", "_sent", "queued_bytes", "sent_bytes")
 
@@ -38,36 +38,39 @@ class Window:
         self.sent_bytes = 0
 
     def __bool__(self) -> bool:
-        """Whether requests wait."""
+        """Returns whether any request waits in the queue."""
         return bool(self._queue)
 
     def has_room(self) -> bool:
-        """Whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
+        """Returns whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
         return self.sent_bytes < self._bytes_max and not self._pause_runs
 
     @property
     def first(self) -> tuple[Request, Frame]:
-        """The oldest request that waits, and its frame."""
+        """Returns the oldest request in the queue and its frame, without removing them."""
         return next(iter(self._queue.values()))
 
     def pause(self) -> None:
-        """It has no room for the next runs of the timers."""
+        """Makes the window report no room for the next PAUSE_RUNS runs of the timers, so that small requests go first."""
         self._pause_runs = PAUSE_RUNS
 
     def shorten_pause(self) -> None:
         self._pause_runs = max(0, self._pause_runs - 1)
 
     def is_congested(self, queued_bytes_high: int) -> bool:
-        """Whether so many bytes wait, or a request of several windows is unanswered. Each node works on such a one for tens of
-        milliseconds, so a small request must not meet one on each of its ways."""
+        """Returns whether at least `queued_bytes_high` bytes are queued, or three times the window's size is unanswered.
+
+        Each node works on a request of that size for tens of milliseconds, so a small request must not meet one on each of
+        its ways.
+        """
         return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
 
     def has_keys(self, row_keys: Sequence[bytes]) -> bool:
-        """Whether a request for one of these keys waits."""
+        """Returns whether a request for any of these keys waits in the queue."""
         return not self._keys.keys().isdisjoint(row_keys)
 
     def has_request(self, last_id: int) -> bool:
-        """Whether a request with an id up to this one waits."""
+        """Returns whether a request with an id up to `last_id` waits in the queue."""
         return any(request.origin_id <= last_id for request, _ in self._queue.values())
 
     def enqueue(self, request: Request, frame: Frame) -> None:
@@ -79,16 +82,16 @@ class Window:
         return self._remove(self.first[0].id)
 
     def add_sent(self, request: Request, size: int, now_ms: float) -> None:
-        """Counts a request until it ends."""
+        """Counts the bytes of a sent request as unanswered, until `end` is called for it."""
         self._sent[request.id] = size, now_ms
         self.sent_bytes += size
 
     def sent_ms(self, request: Request) -> float:
-        """When a request was sent. It may have waited before."""
+        """Returns the time at which a request was sent, which is later than its start if it has waited in the queue."""
         return self._sent.get(request.id, (0, request.started_ms))[1]
 
     def end(self, request_id: int) -> None:
-        """A request was answered, or is sent again."""
+        """Removes a request from the window, whether queued or sent, because it was answered or is about to be sent again."""
         self.sent_bytes -= self._sent.pop(request_id, (0, 0.0))[0]
         if request_id in self._queue:
             self._remove(request_id)

@@ -45,7 +45,7 @@ from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replication.large_writes import LARGE_BYTES, LargeWrites
 from ringwise.core.transfer.catch_up import BACKLOG_BYTES_MAX, CatchUp
 
-PATCH_FETCHES = 2  # the first may have been under way before the patch was made
+PATCH_FETCHES = 2  # A string is fetched so often for a patch. The first fetch may be older than the patch.
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
 _OF_LINEARIZABLE = frozenset({SyncedWrite, SpareWrite})
 _checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
@@ -60,7 +60,7 @@ class Hints(Protocol):
 
 
 class _Tried(Struct):
-    """A merge in a worker. Its result counts if this node's record is still the same."""
+    """A merge of two records that a worker thread runs. Its result counts only if this node's record has not changed since."""
 
     local: bytes
     record: bytes
@@ -78,7 +78,7 @@ def _is_long_delta(record: bytes) -> bool:
 
 
 class Replica(NodeProtocol):
-    """Applies the writes and answers the reads of other nodes."""
+    """The owner's side of replication: it stores the writes and answers the reads that coordinators on other nodes send."""
 
     def __init__(
         self,
@@ -97,10 +97,9 @@ class Replica(NodeProtocol):
         self._catch_up = catch_up
         self._hints = hints
         self._large = LargeWrites(shared)
-        self._cold_writes: Counter[bytes] = Counter()  # that wait for pages, by row key
-        self._tried: _Tried | None = (
-            None  # of the present write. It waits only once, because the cache may be too small for it
-        )
+        self._cold_writes: Counter[bytes] = Counter()  # by row key: the number of writes that wait for pages
+        # A worker's merge for the present write. A write waits only once, because the cache may be too small for its pages.
+        self._tried: _Tried | None = None
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
@@ -113,7 +112,11 @@ class Replica(NodeProtocol):
     # -- writes
 
     def write(self, link: Link, message: Write, indexed: Chunk | None = None) -> None:
-        """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited."""
+        """Merges the records of a write message into this node's own, and queues the acknowledgement or refusal.
+
+        A message with large collections first waits for their indexes. It then comes here again, with its decoded chunk in
+        `indexed`.
+        """
         # hot path
         self._shared.requests += 1
         chunk = indexed or decode_chunk(message.chunk)
@@ -155,7 +158,9 @@ class Replica(NodeProtocol):
         self._write_each(link, message, chunk, others)
 
     def _keep_hints(self, message: Write, chunk: Chunk) -> int:
-        """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
+        """Keeps a hint for each key of a write that this node takes as a fallback node (R2). Returns 0, or the reason to
+        refuse.
+        """
         owner = message.owner
         row_keys = chunk.row_keys
         if row_keys and is_memory_row(row_keys[0]):  # S7: a hint without a whole record would make owners evict theirs
@@ -171,7 +176,10 @@ class Replica(NodeProtocol):
         return 0
 
     def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
-        """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
+        """Stores the records at these positions one by one, and queues the reply to the message.
+
+        The other records of the message are in the memtable already.
+        """
         reply = WriteReply(message.id, [], [], [], self._granter.term if self._leased else 0)
         if self._pending_groups and type(message) is messages.Sets:
             reply.pending.extend(self._pending_among(chunk.row_keys))
@@ -181,6 +189,7 @@ class Replica(NodeProtocol):
             self._replies_to(message).append((link, reply))
 
     def _replies_to(self, message: Write) -> list[tuple[Link, WriteReply | ReadReply]]:
+        """Returns the list to which the reply to this write belongs: the replies that wait for a sync, or the ordinary ones."""
         self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         if type(message) is SpareWrite:  # R7: a read must not show it before the disk has it
             self._shared.synced_log.note()
@@ -195,7 +204,7 @@ class Replica(NodeProtocol):
         reply: WriteReply,
         fetches: int = PATCH_FETCHES,
     ) -> bool:
-        """Returns False if the record is refused, or answered later."""
+        """Stores one record of a write message. Returns False if the record is refused, or is answered later."""
         if self._cold_writes and chunk.row_keys[position] in self._cold_writes and self._tried is None:
             self._write_cold(link, message, chunk, position)
             return False
@@ -210,7 +219,10 @@ class Replica(NodeProtocol):
             return False
 
     def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
-        """B4, B6: a worker tries the merge, which reads its pages. To all else, this is a frame that comes late."""
+        """Has a worker thread read the pages that the merge of one record needs, and then stores the record (B4, B6).
+
+        The write is refused if too many reads of pages wait. To the rest of the node, it looks like a frame that comes late.
+        """
         if not self._loader.has_room_for_pages:
             self._late_write(link, message).refused.append((position, messages.OVERLOADED))
             return
@@ -236,6 +248,10 @@ class Replica(NodeProtocol):
         self._loader.read_pages(tried.merge, write, is_long=is_long)
 
     def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
+        """Stores one record in the way that its form needs. Returns True if the write can be acknowledged now.
+
+        Otherwise it has put a refusal into `reply`, or has begun a load or a fetch that answers later.
+        """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
         record = chunk.records[position]
@@ -273,9 +289,8 @@ class Replica(NodeProtocol):
         elif self._catch_up.is_backlogged(row_key, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))
         elif local and record and local[:8] == chunk.bases[position] and not needs_conversion(record):
-            self._incoming.store(
-                slot, row_key, local, record, successor
-            )  # V1: it was made from one that was on the disk
+            # V1: the record was made from this node's own, which was on the disk, so it needs no merge.
+            self._incoming.store(slot, row_key, local, record, successor)
             return True
         elif type(local) is not bytes and self._needs_long_join(row_key, local, record):
             self._write_long(link, message, chunk, position)
@@ -291,7 +306,11 @@ class Replica(NodeProtocol):
         return False
 
     def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
-        """R11: a write comes to a key that got a plain SET while it was leased. Without a reply, it is still to be merged."""
+        """Checks whether a write hides a plain SET that came to its key while the key was leased (R11).
+
+        It reports a hidden SET in `reply`, and tells the granter if the leaseholder's update has hidden it. `before` is the
+        record before the write. `reply` is None if the write is still to be merged.
+        """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
         granter = self._granter
@@ -307,7 +326,10 @@ class Replica(NodeProtocol):
     def _write_patch(
         self, slot: int, row_key: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
     ) -> bool:
-        """V3: returns False if this node has missed a change of the string."""
+        """Applies a patch to a large string, unless the string has it already (V3).
+
+        Returns False if the patch does not fit, because this node has missed an earlier change.
+        """
         if (state := patches.applied(local, patch)) is not None:
             self._incoming.store(slot, row_key, local, state, successor)
         elif not patches.is_in(local, patch):
@@ -319,7 +341,11 @@ class Replica(NodeProtocol):
     def _refuse_ordinary(
         self, link: Link, message: Write, slot: int, row_key: bytes, local: bytes, record: bytes
     ) -> int:
-        """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
+        """Returns the reason for refusing an ordinary write of a linearizable key (V10).
+
+        The sender does not know that the key is linearizable. If it is an owner, this node keeps a hint, by which it gets the
+        record.
+        """
         if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
             return messages.LACKING  # it is this node that has missed the conversion
         if not record and is_memory_row(row_key) and needs_conversion(local):
@@ -329,14 +355,21 @@ class Replica(NodeProtocol):
         return messages.LINEARIZABLE
 
     def _evict_ordinary(self, slot: int, row_key: bytes, local: bytes) -> None:
-        """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
+        """Evicts the ordinary value in this node's record of a key, but keeps the Paxos promise in that record (S7).
+
+        This node has missed a write of the key, which the sender has evicted since.
+        """
         state = conversion.without_promise(local)
         if state and not needs_conversion(state):
             self._dots.retire(state)
             self._journal.store(slot, row_key, local[:8], conversion.with_state(local, b""))
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
-        """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
+        """Handles the stub of a large collection: fetches the changes that this node lacks, and then acknowledges the write
+        (V4).
+
+        It refuses the write if the fetch fails, or if the key has become linearizable meanwhile.
+        """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
         stub = chunk.records[position]
@@ -363,7 +396,10 @@ class Replica(NodeProtocol):
         return not is_joined and self._catch_up.is_long_join(row_key, local, record)
 
     def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
-        """V4: the record is joined in parts. Then it is written again, which changes nothing, and makes its reply."""
+        """Merges a record into a large collection in slices of time, because the whole merge would take too long (V4).
+
+        Afterwards the record is written again, which changes nothing, and makes its reply.
+        """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
         record = chunk.records[position]
@@ -390,10 +426,13 @@ class Replica(NodeProtocol):
         position: int,
         reply: WriteReply,
     ) -> None:
-        """Stores the merged state. The reply gets the stamp of a version that hides the write (V5)."""
-        if not record and is_memory_row(
-            row_key
-        ):  # S7: this node has missed a write, which the sender has evicted since
+        """Merges a received record into this node's own, and stores the result.
+
+        If another version hides the write, `reply` gets its stamp (V5). If the result shows that a collection lacks many
+        changes, they are fetched from the sender.
+        """
+        if not record and is_memory_row(row_key):
+            # S7: this node has missed a write, which the sender has evicted since.
             self._eviction.evict(slot, row_key, local)
             return
         if not local and is_memory_row(row_key) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
@@ -428,7 +467,10 @@ class Replica(NodeProtocol):
         return versions.merge(local, record)
 
     def _merged_in_cache(self, local: bytes, record: bytes) -> bytes:
-        """Returns the same for a bucket that evicts, where a later SET also replaces what its writer had evicted (S7)."""
+        """Returns the merge of two records in a bucket that evicts keys.
+
+        There, a later SET replaces the local record altogether, because its writer may have evicted the versions in it (S7).
+        """
         state = self._merged(local, record)
         if state != record and _overwrites(record, local):
             self._dots.retire(local)
@@ -442,14 +484,20 @@ class Replica(NodeProtocol):
             self._merge(link, slot, row_key, local, change, 0, WriteReply(0, [], [], []))
 
     def _fill_gap(self, link: Link, slot: int, row_key: bytes) -> None:
-        """V3: asks the sender for the missing changes of a collection. If they do not come, hints and repair bring them."""
+        """Asks the sender for the changes of a collection that this node lacks, unless it has just done so (V3).
+
+        If they do not come, hints and repair bring them.
+        """
         if self._gap_limit.allows(row_key, self._now.now_ms):
             self._catch_up.bring(link.peer, slot, row_key, lambda _state: None)
 
     def _write_loaded(
         self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
     ) -> None:
-        """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
+        """Tries again to store a record that had to wait, and puts the outcome into the late reply to its message.
+
+        All checks are repeated, because the log may have failed meanwhile, or the slot or the bucket may have changed.
+        """
         if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
             self._written(link, message, position)
             if (
@@ -460,7 +508,9 @@ class Replica(NodeProtocol):
                 self._late_write(link, message).pending.append(position)
 
     def _refusal(self, message: Write) -> int:
-        """The reason why nothing of this frame may be applied, or 0."""
+        """Returns the reason why no record of this message may be stored, or 0. It also advances the clock to the message's
+        stamp.
+        """
         if message.epoch > self._topology.epoch or not self._topology.formed:
             return messages.BEHIND
         if message.stamp < self._clock.floor:
@@ -474,7 +524,10 @@ class Replica(NodeProtocol):
     # -- reads
 
     def read(self, link: Link, message: Read) -> None:
-        """Looks up keys, and answers with the records that differ from the asker's digests."""
+        """Looks up the keys of a read message, and replies with the records that differ from the sender's digests.
+
+        Keys that are only on disk are answered later.
+        """
         # hot path
         self._shared.requests += not message.background
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
@@ -533,10 +586,11 @@ class Replica(NodeProtocol):
         self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused, [], pending), message.synced)
 
     def _pending_among(self, row_keys: Sequence[bytes]) -> list[int]:
+        """Returns the indexes of the row keys that a transaction has pending changes for (R21)."""
         return [*compress(count(), map(self._shared.pending_rows.has, row_keys))]
 
     def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
-        """Only a reply with `synced` values has to wait for the disk."""
+        """Sends the reply to a read in this turn, or, if `synced`, once the commit log is synced."""
         if synced:
             self.synced_replies.append((link, reply))
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
@@ -563,6 +617,7 @@ class Replica(NodeProtocol):
     def _read_loaded(
         self, link: Link, request_id: int, synced: bool, position: int, slot: int, row_key: bytes, digest: bytes
     ) -> None:
+        """Compares a record that had to be loaded with the reader's digest, and adds the result to the late reply to the read."""
         reply = self._late_read(link, request_id, synced)
         if row_key[:BUCKET_BYTES] not in self._live:  # flushed during the load
             reply.refused.append((position, messages.STALE))
@@ -599,6 +654,7 @@ class Replica(NodeProtocol):
     # -- replies about keys that had to be loaded
 
     def _late_write(self, link: Link, message: Write) -> WriteReply:
+        """Returns the reply that collects this turn's outcomes for those records of a write message that had to wait."""
         reply = WriteReply(message.id, [], [], [])
         self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_writes.setdefault((id(link), message.id), (link, reply, message))[1]
@@ -607,6 +663,7 @@ class Replica(NodeProtocol):
         self._late_write(link, message).positions.append(position)
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
+        """Returns the reply that collects this turn's results for those keys of a read that had to wait."""
         reply = ReadReply(request_id, [], [], [])
         self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
@@ -618,7 +675,7 @@ class Replica(NodeProtocol):
         self._late_read(link, request_id, synced).refused.append((position, _reason(error)))
 
     def gather_late(self) -> None:
-        """Before the end of a turn: adds the replies about keys that were loaded in it."""
+        """Queues the replies about the keys that had to wait and were handled in this turn. It runs at the end of the turn."""
         if self.late_writes:
             for link, reply, message in self.late_writes.values():
                 if reply.positions or reply.refused:  # a reply without positions would acknowledge the whole frame
@@ -631,7 +688,10 @@ class Replica(NodeProtocol):
 
 
 def _difference(record: bytes, digest: bytes) -> bytes | None:
-    """The answer to a reader, which needs no page any more. Raises PageUnreadable."""
+    """Returns what to send to a reader with this digest, or None if the reader needs nothing.
+
+    The result is encoded, so sending it reads no more pages. Raises PageUnreadable if a page is damaged.
+    """
     difference = versions.reply_for(record, digest)
     return difference and encoded(difference)
 
@@ -641,12 +701,12 @@ def _is_stub_with_flag(record: bytes) -> bool:
 
 
 def _is_sifted(local: bytes, record: bytes) -> bool:
-    """Whether their merge may have to read all pages of a large collection."""
+    """Returns whether merging `record` into `local` may have to read all pages of a large collection."""
     return is_worth_ranges(local) and not needs_conversion(local) and is_state(record)
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:
-    """Whether `record` is a whole state, with a SET or DEL that came after everything in `local`."""
+    """Returns whether `record` is a whole, ordinary state whose newest version is later than everything in `local`."""
     if deltas.is_delta(record) or is_linearizable(record):
         return False
     newest = versions.newest(record)

@@ -22,7 +22,7 @@ Run: TypeAlias = Callable[[bytes, Step, Level, Sink, int, Bucket], None]  # `Upd
 
 
 class WriteIn(Protocol):
-    """`WriteCoordinator.write`"""
+    """The signature of `WriteCoordinator.write`."""
 
     def __call__(
         self,
@@ -41,6 +41,8 @@ class WriteIn(Protocol):
 
 @dataclass(eq=False, slots=True, init=False)
 class Routes:
+    """The functions that begin writes and steps. They are exchanged when key events are turned on or off."""
+
     # For the clients of this node.
     write: Callable[[bytes, Write, Level, Sink, int, Bucket], None]
     run: Run

@@ -17,7 +17,10 @@ SHOWN_MS = 50  # in which a command makes its reply from the state, perhaps on a
 
 @dataclass(eq=False, slots=True)
 class Shown(Sink):
-    """The sink of a command on this node, whose clock may be ahead of the others: it shows a value until its expiry is agreed."""
+    """A sink that keeps the value of a linearizable key visible until the owners have agreed that it has expired.
+
+    It wraps the sink of a command on this node, whose clock may be ahead of the others.
+    """
 
     _sink: Sink
     _now: TurnClock
