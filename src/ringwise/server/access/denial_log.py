@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 AUTH = "auth"  # a reason, beside those of rights.py
-SAME_WITHIN_MS, SAME_AMONG = 60_000, 10  # as in Redis
+# As in Redis, a denial joins an equal entry that is so recent, and is among so many of the newest.
+SAME_WITHIN_MS = 60_000
+SAME_AMONG = 10
 NAME_BYTES_MAX = 256
 
 
@@ -41,5 +43,7 @@ class DenialLog:
             self._next_id += 1
         else:
             self.entries.remove(entry)
-            entry.client, entry.last_ms, entry.count = client, wall_ms, entry.count + 1
+            entry.client = client
+            entry.last_ms = wall_ms
+            entry.count += 1
         self.entries.appendleft(entry)

@@ -36,7 +36,8 @@ def log_in(
         else:
             done(refusal or (default if default.account.is_on else WRONG_PASSWORD))
 
-    if rights is not None and has_users and (rights.has_password(password) or (rights.is_open and not is_in_files)):
+    takes_any_password = rights is not None and rights.is_open and not is_in_files
+    if rights is not None and has_users and (rights.has_password(password) or takes_any_password):
         done(rights)
     elif passwords is not None and (is_in_files or not has_users):
         passwords.check(user, password, address, checked)

@@ -117,8 +117,10 @@ class _Selector:
         subscribe to key events if it may read all keys, because the events name any key of their bucket. `Rights.hears` keeps
         out the events of other buckets.
         """
-        if self._is_confined and (name in _ANNOUNCEMENTS or (self.all_keys & READ and bucket_of_events(name))):
-            return True
+        if self._is_confined:
+            needs_no_rule = name in _ANNOUNCEMENTS or (self.all_keys & READ and bucket_of_events(name))
+            if needs_no_rule:
+                return True
         return name in self._channels or EVERYTHING in self._channels if is_pattern else self._has_channel(name)
 
     def _has_channel(self, name: bytes) -> bool:
@@ -138,9 +140,9 @@ class _Selector:
             if name in ("sort", "sort_ro") and not self.all_keys & READ and (patterns := patterns_in(line)):
                 return Denial(KEY, patterns[0], len(keys))  # the elements decide which keys it reads
         for at, channel in enumerate(_channels_in(name, line)):
-            if not (
-                self._has_channel(channel) if name in _PUBLISHING else self.subscribes(channel, name == "psubscribe")
-            ):
+            is_pattern = name == "psubscribe"
+            is_allowed = self._has_channel(channel) if name in _PUBLISHING else self.subscribes(channel, is_pattern)
+            if not is_allowed:
                 return Denial(CHANNEL, channel, at)
         return None
 
@@ -204,7 +206,8 @@ class Rights:
         self, name: str, categories: frozenset[str], command: Row, line: Request, bucket: str
     ) -> Denial | None:
         """Returns a denial if a command line reaches beyond the buckets to which the user is confined, and otherwise None."""
-        if name in _SHARED or ("admin" in categories and name not in _HARMLESS and not name.startswith("sentinel|")):
+        is_for_admins = "admin" in categories and name not in _HARMLESS and not name.startswith("sentinel|")
+        if name in _SHARED or is_for_admins:
             return Denial(COMMAND, name.encode())
         uses_keys = command.all_keys or command.is_script or name == "flushdb" or command.keys_of(line)
         for label in [*([bucket] if uses_keys else []), *buckets_named_in(name, line)]:

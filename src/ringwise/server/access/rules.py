@@ -166,7 +166,8 @@ class Account:
             )
         hashed = text if sign in b"#!" else hash_of(text)
         if sign in b">#":
-            self.takes_any_password, self.hashes = False, [*dict.fromkeys([*self.hashes, hashed])]
+            self.takes_any_password = False
+            self.hashes = [*dict.fromkeys([*self.hashes, hashed])]
         elif hashed in self.hashes:
             self.hashes.remove(hashed)
         else:

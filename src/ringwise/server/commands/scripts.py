@@ -63,7 +63,8 @@ def run_script(
     try:
         with view.begin_script():
             lua = interpreter()
-            calls, seed = ScriptCalls(view, not is_read_only, may_grow, lua.hold), view.rng.getrandbits(31)
+            calls = ScriptCalls(view, not is_read_only, may_grow, lua.hold)
+            seed = view.rng.getrandbits(31)
             reply = lua.run(
                 text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms
             )

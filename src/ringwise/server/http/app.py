@@ -97,7 +97,8 @@ class App:
         path, _, query = _origin_form(target).partition("#")[0].partition("?")
         bucket, inner = _bucket_of(path)
         if inner.startswith(KEYS + "/"):
-            inner, key = KEY, inner[len(KEYS) + 1 :]
+            key = inner[len(KEYS) + 1 :]
+            inner = KEY
         else:
             inner = percent_decoded(inner).decode("utf-8", "replace")
             key = ""

@@ -34,7 +34,8 @@ async def batch_get(operations: Operations, request: Request) -> Answer:
     _check_count(len(named), "keys")
     keys = [_key_of(each, config) for each in named]
     outcomes = await operations.get_many(keys, level)
-    room, large_room = ANSWER_BYTES_MAX, REPLY_BYTES_MAX  # the second counts large collections, too
+    room = ANSWER_BYTES_MAX
+    large_room = REPLY_BYTES_MAX  # this also counts the members of large collections
 
     async def read_result(key: bytes, record: bytes) -> tuple[Found | Conflict, int]:
         nonlocal room, large_room

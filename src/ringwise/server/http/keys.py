@@ -89,7 +89,9 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
     etag = etag_of(siblings) if siblings else ""
     wanted = request.headers.get("If-Match")
     unwanted = request.headers.get("If-None-Match")
-    if (wanted is not None and not matches(wanted, etag)) or (unwanted is not None and matches(unwanted, etag)):
+    lacks_wanted = wanted is not None and not matches(wanted, etag)
+    has_unwanted = unwanted is not None and matches(unwanted, etag)
+    if lacks_wanted or has_unwanted:
         state = f"its ETag is {etag}" if etag else "it does not exist"
         raise Refusal(412, "condition_not_met", f"the key is not as the request wants it: {state}; nothing was changed")
     return structs.replace(write, context=versions.context_of(record), if_current=True)

@@ -37,7 +37,8 @@ class Sites:
         if origin is not None and not (self._insecure and method in ("GET", "HEAD")):
             site = origin.partition("://")[2]
             name, address = _name_and_address(site)
-            if not (self._is_own(name) or (address is not None and (address.is_loopback or site == host))):
+            is_own_address = address is not None and (address.is_loopback or site == host)
+            if not (self._is_own(name) or is_own_address):
                 raise Refusal(403, "foreign_origin", f"this node has no password, and Origin is foreign; {_REMEDY}")
 
     def _is_own(self, name: str) -> bool:

@@ -81,7 +81,8 @@ class HotKeys:
         command has no key.
         """
         if not 0 <= wall_ms - self._window.began_ms < WINDOW_MS:
-            self._before, self._window = self._window, _Window(wall_ms)
+            self._before = self._window
+            self._window = _Window(wall_ms)
         if use is None:
             self._window.total += count
         else:

@@ -65,7 +65,8 @@ class ScriptFunction(Function):
         node = call.node
         line = call.arguments
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
-            line, key = [line[0], text, *line[2:]], line[3]
+            key = line[3]
+            line = [line[0], text, *line[2:]]
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
             is_usual = is_usual and not node.scripts.has_crossed(text) and uses_only_named_keys(call.table, text)
             if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:

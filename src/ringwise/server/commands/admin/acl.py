@@ -75,7 +75,8 @@ def _described(selector: Selector) -> dict[bytes | str, Value]:
 
 @planned
 def setuser(call: Call, _name: bytes, name: bytes, *rules: bytes) -> Value:
-    check_name, name = partial(_check_name, call.table), checked_name(name)
+    check_name = partial(_check_name, call.table)
+    name = checked_name(name)
 
     def changes(document: Document) -> Changes:
         present = rights_of(document, name)
@@ -139,11 +140,12 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
     except ChangeRefused as refusal:
         raise Refused(refusal.reason) from None
     made.clear()
-    if (
+    removes_own_user = (
         changed is not None
         and not client.login.has_admin_password
         and rights_of(changed, client.login.rights.name) is None
-    ):
+    )
+    if removes_own_user:
         client.transport.close_when_answered()
     call.hold_back_others()
     wait(partial(call.node.change_buckets, following))

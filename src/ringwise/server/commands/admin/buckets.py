@@ -71,10 +71,12 @@ def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
         case b"SHOW", [name]:
             return described(_named(document, name))
         case b"CREATE", [name, *options]:
-            label, settings = printable(name), _settings(call, options)
+            label = printable(name)
+            settings = _settings(call, options)
             return _change(call, lambda document: buckets.create(document, label, settings), label)
         case b"SET", [name, *options] if options:
-            label, settings = printable(name), _settings(call, options)
+            label = printable(name)
+            settings = _settings(call, options)
             return _change(call, partial(buckets.change, label=label, settings=settings), label)
         case b"DROP", [name]:
             return _change(call, partial(buckets.drop, label=printable(name)), None)

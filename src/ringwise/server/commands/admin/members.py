@@ -275,7 +275,8 @@ def _keys_in_slot(node: Node) -> float:
 
 
 def _described(node: Node, document: Document, result: Preview) -> Value:
-    estimate, keys_in_slot = node.key_counts, _keys_in_slot(node)
+    estimate = node.key_counts
+    keys_in_slot = _keys_in_slot(node)
     slots_now, _ = count_slots(document)
     present = {member.name: slots_now[member.id] for member in document.members}
 

@@ -54,7 +54,10 @@ def _without_passwords(table: CommandTable, request: Request) -> Request:
     commands, which Redis hides too, and for unknown commands, which may be misspelt logins.
     """
     command, inner = table.innermost(request)
-    if command is None or command.name == "rw.at" or (command.is_family and inner[1:]) or "admin" in command.flags:
+    if command is None:
+        return []
+    has_unknown_inner_command = command.name == "rw.at" or (command.is_family and inner[1:])
+    if has_unknown_inner_command or "admin" in command.flags:
         return []
     if "no_auth" in command.flags:
         hidden = len(inner) - 1

@@ -512,7 +512,8 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
     topology = node.topology
     up_s = max(0, node.now.wall_ms - clients.started_ms) // 1000
     members = topology.members.values()
-    usage, counted = cache(clients.usage), cache(partial(statistics.sections, call))
+    usage = cache(clients.usage)
+    counted = cache(partial(statistics.sections, call))
     return {
         "server": lambda: {
             "redis_version": REDIS_VERSION,

@@ -43,7 +43,8 @@ def _placed(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
     """Parses the arguments of GEOADD, where `rest` has a longitude, a latitude and a member for each place. Returns the key,
     the size limit of the sorted set, the conditions, and a flat list of members and their encoded scores.
     """
-    if not rest or len(rest) % 3 or (options.conditions & NX and options.conditions & XX):
+    has_nx_and_xx = options.conditions & NX and options.conditions & XX
+    if not rest or len(rest) % 3 or has_nx_and_xx:
         raise CommandError(SYNTAX)
     flat: list[bytes] = []
     for longitude, latitude, member in zip(rest[::3], rest[1::3], rest[2::3], strict=True):

@@ -110,7 +110,9 @@ def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Value
         end = min(most, at + READ_AT_ONCE)
         matches = found.find(element, size - end, size - at, True) if rank < 0 else found.find(element, at, end)
         places = [place for place, _ in islice(matches, min(size, skipped + wanted - reply.size))]
-        places, skipped = places[skipped:], max(0, skipped - len(places))
+        found_count = len(places)
+        places = places[skipped:]
+        skipped = max(0, skipped - found_count)
         if places and count is None:
             return places[0]
         reply.add_integers(places)

@@ -97,7 +97,8 @@ def page_reply(
         return [b"0", []]
     count = options.get().count
     most = most_members(size_of(record), len(names))
-    if not cursor and most is None and size_of(record) <= PIECE_BYTES and (whole := if_compact()):
+    may_be_one_page = not cursor and most is None and size_of(record) <= PIECE_BYTES
+    if may_be_one_page and (whole := if_compact()):
         matches = options.get().match
         return [b"0", [part for name in whole if matches is None or matches(name) for part in parts(name)]]
     count = count if most is None else min(count, most // PAGE_SHARE + 1)
@@ -115,9 +116,8 @@ def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches 
     found = by_hash(names, (cursor & ~1) << _CUT_BITS, count) if cursor < CURSORS else ()
     for hashed, name in paced(found) if count > PAUSED_FROM else found:
         place = hashed >> _CUT_BITS | 1  # no cursor is 0
-        if (
-            len(page) >= count or absent >= max(count, ABSENT_MAX)
-        ) and place != last:  # a cursor cannot separate names of one place
+        is_full = len(page) >= count or absent >= max(count, ABSENT_MAX)
+        if is_full and place != last:  # a cursor cannot separate names of one place
             following = place
             break
         if may_be_absent and name not in names:

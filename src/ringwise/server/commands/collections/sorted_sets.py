@@ -51,7 +51,8 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
     if conditions & (conditions - 1):  # several
         if conditions & NX and conditions & XX:
             raise CommandError("ERR XX and NX options at the same time are not compatible")
-        if (conditions & NX and conditions & (GT | LT)) or (conditions & GT and conditions & LT):
+        compares_with_nx = conditions & NX and conditions & (GT | LT)
+        if compares_with_nx or (conditions & GT and conditions & LT):
             raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
     if len(rest) == 2:  # as most are
         flat = [rest[1], score_bytes(score_in(rest[0]))]
@@ -61,7 +62,8 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
     flat = [*rest]
     texts = rest[::2]
     are_plain = _PLAIN_SCORES(joined := b" ".join(texts)) and joined.count(b" ") < len(texts)
-    flat[::2], flat[1::2] = rest[1::2], list(map(score_bytes, map(float, texts) if are_plain else map(score_in, texts)))
+    flat[::2] = rest[1::2]
+    flat[1::2] = map(score_bytes, map(float, texts) if are_plain else map(score_in, texts))
     return key, limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
 
 

@@ -118,7 +118,8 @@ def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
     scope = _usual_scope(call)
     wanted = Connections(LIST)
     if len(options) > 1 and options[-2].upper() == b"SCOPE":
-        options, scope = options[:-2], _scope(call, options[-1])
+        scope = _scope(call, options[-1])
+        options = options[:-2]
     match [option.upper() for option in options]:
         case []:
             pass
@@ -143,7 +144,8 @@ def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool) -> int:
     own = call.client
     is_one = wanted.ids is not None or bool(wanted.addresses)
     count, _ = _act(wanted, [each for each in own.visible_clients().values() if each is not own or not skips_own], own)
-    if scope == CLUSTER or (scope != NODE and is_one and not count):
+    may_be_elsewhere = scope != NODE and is_one and not count
+    if scope == CLUSTER or may_be_elsewhere:
         answers, is_partial = _ask_others(call, wanted)
         count += sum(each.count for each in answers)
         if is_partial and not (is_one and count):

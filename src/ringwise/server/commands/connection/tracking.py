@@ -79,7 +79,8 @@ def _check_modes(tracker: Tracker, options: _TrackingOptions) -> None:
         raise Refused("OPTIN and OPTOUT are not compatible with BCAST")
     if options.optin and options.optout:
         raise Refused("You can't use both OPTIN and OPTOUT")
-    if (options.optin and tracker.is_opt_out) or (options.optout and tracker.is_opt_in):
+    switches_mode = (options.optin and tracker.is_opt_out) or (options.optout and tracker.is_opt_in)
+    if switches_mode:
         raise Refused(f"You can't switch OPTIN/OPTOUT mode {_SWITCH}")
 
 

@@ -43,7 +43,8 @@ def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: boo
     last = b""
     following = b""
     for place, parts, expiry_ms in members_from(kind, record, wall_ms, cursor[len(FIRST) :]):
-        if (len(expiries_ms) >= MEMBERS_MAX or size >= BYTES_MAX) and place != last and not whole:
+        is_full = len(expiries_ms) >= MEMBERS_MAX or size >= BYTES_MAX
+        if is_full and place != last and not whole:
             following = FIRST + place
             break
         members += parts

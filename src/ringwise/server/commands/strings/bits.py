@@ -137,7 +137,8 @@ def bitpos(
     first, last, unit = span.get()
     positions = _range(value, first, -1 if last is None else last, unit)
     found = _bits_in(value, positions) ^ (0 if bit else (1 << len(positions)) - 1)
-    return positions.stop - found.bit_length() if found or (positions and not bit and last is None) else -1
+    finds_zero_behind_end = positions and not bit and last is None
+    return positions.stop - found.bit_length() if found or finds_zero_behind_end else -1
 
 
 def _range(value: Text, first: int, last: int, unit: int) -> range:

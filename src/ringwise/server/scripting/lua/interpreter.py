@@ -127,7 +127,9 @@ class Interpreter:
         self._began_s = thread_time()
         self._time_ms_max = time_ms_max
         self.ticker.start()
-        self.is_in_use, watchers = True, getattr(fiber := current(), "watchers", ())
+        fiber = current()
+        watchers = getattr(fiber, "watchers", ())
+        self.is_in_use = True
         fiber.watchers = (*watchers, self._stop_clock)
         try:
             reply: bytes | None

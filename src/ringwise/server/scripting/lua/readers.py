@@ -132,7 +132,8 @@ class JsonReader:
             piece = text[at:end]
             pieces.append(_ESCAPES.sub(_unescaped, piece) if b"\\" in piece else piece)
             if text.startswith(b'"', end):
-                self._at, self._value = end + 1, (b"".join(pieces),)
+                self._at = end + 1
+                self._value = (b"".join(pieces),)
                 return "T_STRING"
             if end == at:
                 self._first = at

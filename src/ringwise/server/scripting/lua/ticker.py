@@ -62,7 +62,8 @@ class Ticker:
         now. Lua may free the previously watched threads afterwards.
         """
         with self._lock:
-            self._threads, self._hook = {0: thread}, _library.lua_gethook(thread)
+            self._threads = {0: thread}
+            self._hook = _library.lua_gethook(thread)
         self.turn_hook_off()
 
     def watch_coroutine(self, depth: int, name: bytes) -> None:
