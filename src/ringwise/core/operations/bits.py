@@ -26,15 +26,17 @@ class Access(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The length of a string that has the whole field."""
+        """Returns the length in bytes that a string needs to hold the whole field."""
         return (self.offset + self.width + 7) // 8
 
     def read(self, value: Text | bytearray) -> int:
-        """Bits behind the end are 0."""
+        """Returns the number in this field of the string. Bits beyond the end of the string count as 0."""
         return self._wrapped(self._bytes_in(value) >> self._shift)
 
     def run(self, value: bytearray) -> int | None:
-        """Returns the old number, or the new one for INCRBY; None if it has failed."""
+        """Carries out this access on the string, in place. Returns the old number for GET and SET, and the new one for
+        INCRBY. Returns None, and changes nothing, if the number overflows in the mode FAIL.
+        """
         old = self.read(value)
         if self.action == GET:
             return old
@@ -67,12 +69,14 @@ class Access(NamedTuple):
 
 
 def numbers_of(accesses: Iterable[Access]) -> list[int]:
-    """The arguments of `change_bits`."""
+    """Returns the fields of the accesses as one flat list, which is how `change_bits` takes them."""
     return [number for access in accesses for number in access]
 
 
 def change_bits(working_copy: WorkingCopy, bytes_max: int, *numbers: int) -> Sequence[int | None]:
-    """Returns the result of each access. The string grows for each change, also for one that fails."""
+    """Runs the accesses of a SETBIT or BITFIELD, which `numbers_of` has flattened, and returns the result of each. The string
+    grows to hold every field to be changed, even if that change fails.
+    """
     size = len(Access._fields)
     accesses = [Access(*numbers[at : at + size]) for at in range(0, len(numbers), size)]
     end = max(access.end for access in accesses if access.action != GET)

@@ -16,7 +16,9 @@ decode_replies = msgpack.Decoder(list[bytes]).decode
 
 
 class Bundle(Step, kw_only=True):
-    """Its outcome has the replies of its first steps. The others have not run."""
+    """Several commands on one key that run as one step. Its outcome lists the replies of the first commands, and any further
+    ones have not run.
+    """
 
     steps: Sequence[Step]  # each has one argument, and replies with its error if it has one
 
@@ -33,7 +35,7 @@ class Bundle(Step, kw_only=True):
         return [each for step in self.steps for each in step.parts()]
 
     def names(self) -> None:
-        """It may be about any member."""
+        """Returns None, because the commands may use any member of a collection."""
 
     def run(self, working_copy: WorkingCopy) -> bytes:
         replies = []

@@ -32,7 +32,9 @@ def set_if(
     keeps_expiry: bool = False,
     returns_old: bool = False,
 ) -> tuple[bool, bytes | None]:
-    """Also returns the old value, if that is asked for."""
+    """Sets the value if the condition is met. Returns whether it was met, and the old value if `returns_old` is set and there
+    was one.
+    """
     old = working_copy.string() if returns_old else None
     if is_met := _meets(working_copy, condition, expected):
         set_(working_copy, value, expiry_ms, keeps_expiry)

@@ -57,7 +57,9 @@ _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
 def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
-    """The `values` of `place` for a record that shows this version. It pauses if they are many (B6)."""
+    """Returns the content of a record as the flat `values` that `place` takes. `version` is the record's visible version,
+    which tells its type. It pauses if there are many values (B6).
+    """
     if version.content_type == sets.MEMBER:
         return [name for (name,) in _in_order(zip(versions.members(record, wall_ms) or ()))]
     if version.content_type == HASH.entry:
@@ -73,13 +75,15 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
 
 
 def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
-    """The same for a list, WITH_POSITIONS."""
+    """Returns the entries of a list, each with its position, as `place` takes them with the flag WITH_POSITIONS."""
     all_ = elements(record, wall_ms)
     return [each.value for each in paced(all_.each_entry(), COPIED_AT_ONCE)] if all_ else []
 
 
 def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
-    """Field, value, … If some of them expire, one more value follows, which has their expiries by name."""
+    """Returns the fields and values of a hash as a flat list of pairs. If some fields expire, one more item follows, which
+    encodes their names and expiries.
+    """
     fields = versions.fields_in(HASH, record, wall_ms)
     pairs = [part for pair in _in_order(fields.values().items()) for part in pair]
     names = paced(pairs[::2]) if fields.last_expiry_ms() else ()
@@ -88,7 +92,9 @@ def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
 
 
 def _place_fields(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """With expiries."""
+    """Replaces the key by a hash whose fields have expiries. `values` has the pairs of field and value, and then the encoded
+    expiries.
+    """
     new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(_decode_expiries(values[-1]), AT_ONCE)]
     store_all(working_copy, HASH, bytes_max, *values[:-1])
     if len(new) > AT_ONCE:
@@ -110,7 +116,9 @@ def place(
     content_type: bytes,
     *values: bytes,
 ) -> bool:
-    """COPY, RENAME, ZRANGESTORE and its kin: replaces everything that is known. Returns whether it has."""
+    """Replaces whatever the key holds by a value of this content type, for COPY, RENAME, ZRANGESTORE and the like. Without
+    `values`, it deletes the key. Returns True, or False if the key exists and `replaces` is not set.
+    """
     if not replaces and working_copy.visible() is not None:
         return False
     role = content_type.decode()
@@ -135,13 +143,14 @@ def place(
 
 
 def read_context(record: bytes) -> bytes:
-    """The argument of `forget`."""
+    """Returns the encoded causal context of a record, with which `forget` later deletes just the versions that were read."""
     return msgspec.msgpack.encode(versions.context_of(record))
 
 
 def forget(working_copy: WorkingCopy, context: bytes) -> None:
-    """RENAME: replaces the versions that were read by a tombstone, or by a member tombstone if a tombstone would hide a
-    later value."""
+    """Deletes from the source of a RENAME the versions that `context` has seen, and keeps later ones. It writes a tombstone,
+    or a member tombstone if a tombstone would hide a later value.
+    """
     seen = msgspec.msgpack.decode(context, type=Context)
     siblings = versions.living_versions(working_copy.record)
     later = unseen([*siblings], DotSet(seen))
@@ -157,7 +166,9 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def move_out(working_copy: WorkingCopy, context: bytes) -> None:
-    """As `forget`. But after later increments it deletes everything, and the caller copies the record that it has found."""
+    """Deletes from the source of a RENAME the versions that `context` has seen. If there are later increments, it deletes
+    everything, and the caller copies the record from before this step. Raises OverLimit if the record is too large for that.
+    """
     if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)
     forget(
@@ -167,7 +178,9 @@ def move_out(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def has_later_increments(record: bytes, context: bytes) -> bool:
-    """They are sums on what was copied, so at the source they would be lost or count twice."""
+    """Returns whether the record has increments that `context` has not seen, and no later value. Such increments add to what
+    a RENAME has copied, so if they stayed at the source, they would be lost or count twice.
+    """
     seen = msgspec.msgpack.decode(context, type=Context)
     if any(map(is_value, unseen([*versions.living_versions(record)], DotSet(seen)))):
         return False
@@ -175,7 +188,9 @@ def has_later_increments(record: bytes, context: bytes) -> bool:
 
 
 def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
-    """Those that a context has not seen. Of a large collection, it mostly reads only their pages."""
+    """Returns the versions of a record that the context `seen` does not cover. Of a large collection, it usually reads only
+    the pages that have such versions.
+    """
     if (state := as_indexed(record)) is None:
         return unseen(records.unpack(record).siblings, DotSet(seen))
     few, are_left = sift(state, sieve := Seen.by(seen))

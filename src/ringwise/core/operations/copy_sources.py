@@ -22,7 +22,7 @@ _HEAD_KEY = stream_rows.HEAD_NAME.removeprefix(stream_rows.NAME_LENGTH)
 
 
 def source_in(role: str, record: bytes, wall_ms: int) -> Source:
-    """Returns the collection that a record shows, which has this content type."""
+    """Returns the record's collection, whose content type is `role`, as the source of a large copy."""
     if role == MEMBER:
         return _Set(role, record, wall_ms)
     if role == LIST.entry and (all_ := elements(record, wall_ms)) is not None:
@@ -53,7 +53,7 @@ class _Set(Source):
 
 
 class _Fields(Source):
-    """A hash or a sorted set."""
+    """A hash or a sorted set as the source of a large copy."""
 
     def __init__(self, role: str, record: bytes, wall_ms: int) -> None:
         super().__init__(role, record)
@@ -97,7 +97,7 @@ class _List(Source):
 
 
 class _Stream(Source):
-    """The cursors of its groups have seen all rows of the copy."""
+    """A stream as the source of a large copy. The cursors of its consumer groups count all rows of the copy as seen."""
 
     def __init__(self, role: str, record: bytes, stream: Stream) -> None:
         super().__init__(role, record)

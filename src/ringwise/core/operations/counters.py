@@ -33,16 +33,18 @@ from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.field_expiry import end_with_last_field
 from ringwise.core.operations.working_copy import WorkingCopy
 
-SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
+SESSIONS_MAX = 1000  # The sessions of one key are limited, because its context keeps twenty bytes for each.
 _FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
 
 
 class _Sum(Struct, gc=False):
-    """A new contribution of this actor, with its last one added."""
+    """Increments of a counter that are not in the record yet. They are written as one contribution, which replaces this
+    actor's last one.
+    """
 
     tag: bytes
     base: Sibling | None
-    counted: list[Sibling]  # the contributions to it
+    counted: list[Sibling]  # the contributions that make up the counter
     replaced: list[Sibling]
     number: Number
     amount: Number
@@ -61,7 +63,9 @@ class _Sum(Struct, gc=False):
 
 
 def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False) -> Number:
-    """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none."""
+    """Adds an amount to a counter, for INCRBY and INCRBYFLOAT, and returns the new value. Raises a Failure if the key holds
+    no number, or the sum is out of range.
+    """
     # hot path
     added = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount)
     pending = working_copy.sum
@@ -79,7 +83,9 @@ def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False
 
 
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
-    """Most counters have never been set, and have not expired. Their `number` is that before `amount`."""
+    """Returns a pending increment by `amount` for the common kind of counter, which has only whole increments, was never set,
+    and has not expired. Its `number` is the value before the increment. Returns None for any other record.
+    """
     # hot path
     number = 0
     counted = []
@@ -97,10 +103,11 @@ def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
 
 
 def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, counter: int) -> bool:
-    """RW.INCR: a contribution of the client's session. Returns whether it has counted before.
+    """Adds an amount to a counter exactly once, for RW.INCR. Returns True if the increment with this `counter` of the session
+    was applied before, and False if it is applied now. Raises SequenceGap if an earlier one is missing.
 
-    The client numbers its dots, so a repeated increment has the same dot. If two nodes write it at the same time, the versions
-    differ in their stamps or bases. Both stay, and one of them is shown.
+    The client numbers its dots, so a repeated increment has the same dot. If two nodes write it at the same time, the
+    versions differ in their stamps or bases. Both stay, and one of them is shown.
     """
     actor = session_actor(session)
     record = working_copy.record
@@ -124,7 +131,9 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
 
 
 def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
-    """The versions of the key, and the value to add to. Raises WrongType."""
+    """Returns the versions of the key, and the visible value to which an increment adds. Raises WrongType for a collection or
+    a HyperLogLog.
+    """
     record = working_copy.record
     siblings = (
         versions.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
@@ -139,8 +148,11 @@ def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
 
 
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
-    """The versions that are left of an expired value. Two nodes can have written one increment of a session, with the same dot
-    (V9). So if one of these versions counts, the other one is no leftover."""
+    """Returns the versions that remain of an expired value, which the next increment replaces.
+
+    Two nodes can have written the same increment of a session, with the same dot (V9). If one of those versions counts, the
+    other is kept too.
+    """
     if value.base is not None or len(siblings) == len(value.contributions) + (value.expiry_ms > 0):
         return []
     counted = records.dots_in(value.contributions)

@@ -20,9 +20,10 @@ def is_commit(record: bytes) -> bool:
 
 
 def decide(working_copy: WorkingCopy, commits: int, incarnation: bytes = b"") -> bool:
-    """The first decision stays. Returns whether it is a commit.
+    """Writes a transaction's decision to commit or abort, unless the key has a decision already. Returns whether the decision
+    that stands is a commit.
 
-    Raises Flushed if the bucket has another `incarnation` by now. That one lacks the decision, so its answer would be a guess.
+    Raises Flushed if the bucket's `incarnation` has changed. The new one lacks the decision, so its answer would be a guess.
     """
     if incarnation not in (b"", working_copy.bucket.prefix):
         raise Flushed

@@ -13,7 +13,9 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 
 
 def expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
-    """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
+    """Sets the key's expiry if the conditions are met. An expiry of 0 removes it, and one in the past deletes the key.
+    Returns whether that was done, and the key's value, which is meaningful only with the condition PLAIN.
+    """
     record = working_copy.whole()
     if (large := to_keep_value(record)) is None:
         return _expire(working_copy, expiry_ms, conditions)

@@ -28,7 +28,9 @@ def is_past(working_copy: WorkingCopy, expiry_ms: int) -> bool:
 def fields_expire(
     working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, condition: int, names: Sequence[bytes]
 ) -> list[int]:
-    """0: never. An expiry in the past deletes the fields. Returns the reply for each."""
+    """Sets the expiry of these fields of a hash, and returns Redis's reply code for each. An expiry of 0 removes theirs, and
+    one in the past deletes the fields.
+    """
     replies: list[int] = []
     if len(names) > FIELDS_AT_ONCE:
 
@@ -66,7 +68,9 @@ def _meets(condition: int, old_ms: float, new_ms: int) -> bool:
 
 
 def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs: Sequence[bytes]) -> None:
-    """HSETEX. `pairs`: field, value, … `expiry_ms` may be 0 or KEEP."""
+    """Sets fields of a hash together with their expiry, for HSETEX. `pairs` alternates fields and values. `expiry_ms` may be
+    0 for none, or KEEP to keep each field's own.
+    """
     if not expiry_ms or is_past(working_copy, expiry_ms):
         hash_set(working_copy, 0 if expiry_ms else bytes_max, *pairs)
         if expiry_ms:
@@ -92,10 +96,10 @@ def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs:
 
 
 def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
-    """Removes the first fields that have expired by this time, and returns whether there are more (V8).
+    """Removes up to FIELDS_AT_ONCE fields of a hash that had expired by `until_ms`, and returns whether more are left (V8).
 
-    It runs on the merged records of all owners, so no contribution is still to come, and a counter needs no removal. A hash
-    that has ended is collected as a whole.
+    It runs on the merged records of all owners, so no increment is still to come, and a counter needs no version that marks
+    its removal. A hash whose fields have all expired is left to be collected as a whole.
     """
     state = versions.expiring_hash(working_copy.record)
     if state is None or state.expiries is None or not working_copy.exists():
@@ -111,8 +115,9 @@ def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
 
 
 def end_with_last_field(working_copy: WorkingCopy) -> bool:
-    """Before a counter or a HyperLogLog is created: a hash that has ended must not pass on the expiry of its key. Returns
-    whether it had one."""
+    """Clears the key's expiry if it belongs to a hash whose fields have all expired, and returns whether it did. A counter or
+    a HyperLogLog that is created next must not inherit that expiry.
+    """
     state = versions.expiring_hash(working_copy.record)
     if state is None or not collection_expiry(state.others, working_copy.wall_ms):
         return False

@@ -22,7 +22,7 @@ class Aborted(Interrupted):
 
 
 class OutOfReach(Aborted):
-    """The step uses a key that its lease does not cover. Without a key: another bucket, or all keys."""
+    """Raised when a step uses a key that its lease does not cover. An empty `key` means another bucket, or all keys."""
 
     def __init__(self, bucket: Bucket, key: bytes = b"") -> None:
         super().__init__(no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}"))
@@ -30,14 +30,18 @@ class OutOfReach(Aborted):
 
 
 class NeedsSync(Interrupted):
-    """R7: the step has met a linearizable key, or makes one linearizable. So it needs a promise that is on the disks."""
+    """Raised when a step meets a linearizable key, or would make one linearizable. The step has to run again at a level whose
+    votes are synced to disk (R7).
+    """
 
     def __init__(self, makes_linearizable: bool = False) -> None:
         self.makes_linearizable = makes_linearizable
 
 
 class NoStep(Refused):
-    """These commands cannot be one step. It is also how an owner tells `OutOfReach` to the node of the client."""
+    """The CROSSSLOT error for commands that cannot run as one step. An owner also reports `OutOfReach` to the client's node
+    this way.
+    """
 
     code = "CROSSSLOT"
 
@@ -52,11 +56,13 @@ def no_step(bucket: Bucket, reason: str) -> NoStep:
 
 
 class WorkingCopies:
-    """A subclass implements `open`. All working copies have one time."""
+    """The working copies of all keys that a step uses, with savepoints for undo. They all see the same time. A subclass
+    implements `open`.
+    """
 
     is_sloppy = False  # a fallback node has counted for a read (R2)
     is_leased = True  # False at a level that reads less than a majority, or without one (R11)
-    is_linearizable = False  # the step is (R7)
+    is_linearizable = False  # the step is linearizable (R7)
 
     def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
         self.bucket = bucket
@@ -66,15 +72,23 @@ class WorkingCopies:
         self._uses: list[dict[bytes, tuple[WorkingCopy, bytes]]] = [{}]
 
     def open(self, key: bytes, changes: bool) -> WorkingCopy:
-        """Raises Interrupted."""
+        """Returns the working copy of a key, without noting it for undo. `changes` says that the caller may change it. Raises
+        Interrupted if the step cannot use the key now, as this base class always does.
+        """
         raise OutOfReach(self.bucket, key)
 
     def keys(self) -> list[bytes]:
-        """All that exist in the bucket. Raises a Failure."""
+        """Returns all keys that exist in the bucket, or raises a Failure if they cannot be listed, as this base class always
+        does.
+        """
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """Successive changes of a collection become one, as long as that is quick to write (B5)."""
+        """Returns the working copy of a key, and notes its record for `undo` at the first use since the last savepoint.
+
+        Successive changes of a collection stay pending and become one write, as long as they are few enough to write quickly
+        (B5).
+        """
         # hot path
         working_copy = self.open(key, changes)
         working_copy.is_unbounded = True
@@ -98,7 +112,9 @@ class WorkingCopies:
                 working_copy.record = record
 
     def used(self, savepoint: int) -> dict[bytes, tuple[bytes, bytes]]:
-        """The keys that were used since the savepoint, with their records then and now. It may pause."""
+        """Returns the keys that were used since the savepoint, each with its record at the savepoint and its record now. It
+        may pause.
+        """
         since = reversed(self._uses[savepoint:])
         return {
             key: (record, working_copy.whole())
@@ -126,8 +142,9 @@ class _OneWorkingCopy(WorkingCopies):
 
 
 class _Attempt(_OneWorkingCopy):
-    """Gives a step only its leased key, which is nearly always enough. It may add to earlier increments or pushes (B5).
-    If that has to be undone, all steps of the hold run again, on the group."""
+    """Gives a step only its leased key, which is nearly always enough. The step may add to pending increments or pushes (B5).
+    Those cannot be undone, so an undo raises OutOfReach, and all steps of the attempt run again on the whole group.
+    """
 
     _has_added = False
 
@@ -154,18 +171,22 @@ class WideStep(Step):
     """A step that may use any key of its group. Its outcome is a reply."""
 
     _arguments: Arguments
-    key: bytes  # one of the group
+    key: bytes  # any key of the group
     is_several: bool  # type: ignore[misc]
 
     def names(self) -> None:
-        """It may be about any member."""
+        """Returns None, because the step may use any member of a collection."""
 
     def run_in(self, working_copies: WorkingCopies) -> bytes:
-        """If it raises anything, the caller drops its changes."""
+        """Runs the step on the working copies of its group, and returns its reply. If it raises anything, the caller undoes
+        its changes.
+        """
         raise NotImplementedError
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """On `key` alone. If that is not enough, it raises OutOfReach."""
+        """Runs the step on the working copy of `key` alone, and returns its reply. If the step needs another key, it is
+        undone, and OutOfReach is raised.
+        """
         working_copy.is_unbounded = True
         working_copies = _Attempt(self.key, working_copy)
         try:

@@ -22,7 +22,7 @@ _NO_ROWS: NewRows = {}
 
 
 def hash_set(working_copy: WorkingCopy, bytes_max: int, *pairs: bytes) -> int:
-    """`pairs`: field, value, … Returns how many fields are new."""
+    """Sets fields of a hash, and returns how many of them are new. `pairs` alternates fields and values."""
     # hot path
     if len(pairs) > AT_ONCE:
         return in_parts(working_copy, pairs, lambda part: hash_set(working_copy, bytes_max, *part))
@@ -59,7 +59,7 @@ def _are_no_longer(fields: Fields, pairs: Sequence[bytes]) -> bool:
 def hash_increment(
     working_copy: WorkingCopy, bytes_max: int, name: bytes, amount: bytes, is_decimal: bool = False
 ) -> bytes:
-    """Returns the value."""
+    """Adds an amount to a field of a hash, and returns the field's new value as text."""
     fields = fields_of(HASH, working_copy, (name,))
     field = fields.of(name)
     actor = working_copy.dots.last_actor(working_copy.written)

@@ -9,7 +9,9 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def estimate_add(working_copy: WorkingCopy, added: bytes) -> bool:
-    """Replaces all known versions by the maximum of them and this HyperLogLog. Returns whether that is a change."""
+    """Merges the HyperLogLog `added` into the key's, and returns whether that has changed the key. The union replaces all
+    known versions.
+    """
     present = versions.hyperloglog_value(working_copy.record, working_copy.wall_ms)
     if present is not None and hyperloglog.covers(present, added):
         return False

@@ -8,7 +8,9 @@ is_internal_key = re.compile(rb"(?:decision|\{[^}]+\}receipt):([0-9a-f]{20}):([0
 
 
 def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
-    """`run`: the id and the incarnation of the client's node."""
+    """Returns the key of a transaction's decision. `run` has the id and the incarnation of the client's node, and `chance` is
+    a random number.
+    """
     return b"decision:%b:%x:%x" % (run.hex().encode(), stamp, chance)
 
 
@@ -17,6 +19,8 @@ def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
 
 
 def origin_of(key: bytes) -> tuple[bytes, int] | None:
-    """Returns the run and the stamp in an internal key, or None for any other key."""
+    """Returns the `run` (the node's id and incarnation) and the stamp in the key of a decision or a receipt, or None for any
+    other key.
+    """
     match = is_internal_key(key)
     return (bytes.fromhex(match[1].decode()), int(match[2], 16)) if match else None

@@ -29,7 +29,9 @@ NOT_STAGED = "the owners of the target have changed during the copy, nothing was
 
 
 class Unstaged(Interrupted):
-    """Ends a step that has to make a copy of its own keys. It runs again when `stage` has called back."""
+    """Raised by a step that needs a large copy of its own keys, which the owners have not staged yet. The step runs again
+    when `stage` has called back.
+    """
 
     def __init__(self, stage: Callable[[Level, Work], None], is_first: bool) -> None:
         self.stage = stage
@@ -51,7 +53,7 @@ def content_of_result(role: str, result: Combination) -> Content:
 
 
 def content_of(role: str, record: bytes, wall_ms: int) -> Content:
-    """Returns a copy of the collection that a record shows, which has this content type."""
+    """Returns the content for a large copy of the record's collection, whose content type is `role`."""
     source = source_in(role, record, wall_ms)
     return Content(role, source.batches, source=source)
 
@@ -64,12 +66,14 @@ def is_absent(working_copy: WorkingCopy) -> bool:
 
 
 def has_placed(working_copy: WorkingCopy, actor: bytes) -> bool:
-    """Whether the key has ever got the body with this actor."""
+    """Returns whether the staged copy that `actor` identifies was ever stored in this key."""
     return versions.seen_dots(working_copy.record).has_actor(actor)
 
 
 def place_staged(working_copy: WorkingCopy, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
-    """As `copy.place`, for the body with this actor."""
+    """Replaces whatever the key holds by the staged copy that `actor` identifies, and returns True. Returns False if the key
+    exists and `replaces` is not set. Raises Busy if this node has no such staged copy.
+    """
     if not replaces and working_copy.exists():
         return False
     place_body(working_copy, actor, expiry_ms or (0 if working_copy.exists() else working_copy.default_expiry_ms))

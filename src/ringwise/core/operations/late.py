@@ -32,7 +32,9 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def with_late(state: bytes, late: bytes) -> bytes:
-    """The agreed state after a late state. A second call with the same one changes nothing."""
+    """Returns the state of a linearizable key after an ordinary write `late` has reached it. A late value takes effect unless
+    the key has a later one, and members and increments merge. Applying the same late write again changes nothing.
+    """
     if versions.has_seen_all(state, late):
         return state
     if any((large := as_indexed(each)) is not None and not is_inline(large) for each in (state, late)):
@@ -46,7 +48,9 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
-    """The same, where one member of each large collection stands for all."""
+    """Returns the state of a linearizable key after a late write, when either has a large collection. One member stands for
+    each such collection, so that it need not be read whole.
+    """
     merged = versions.merge(
         state, versions.with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
     )
@@ -88,7 +92,9 @@ def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
 def _kept(
     kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
 ) -> list[Sibling]:
-    """Those of the merged versions that stay. The key had the `agreed` ones, and had `seen` these dots."""
+    """Returns those of the merged versions `kept` that survive a late write. Before that write, the key had the versions
+    `agreed`, and had `seen` these dots.
+    """
     new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
     if value is not None:
@@ -103,21 +109,27 @@ def _kept(
 
 
 def _is_after(version: Sibling, value: Sibling) -> bool:
-    """Whether a version still has a meaning beside the newest value."""
+    """Returns whether a version still counts beside the key's newest `value`, because it is a later member, expiry or
+    increment.
+    """
     if version.content_type == CONTRIBUTION and not version.value.startswith((base_tag(value), b"\0")):
         return value.tombstone and version.flags > value.stamp  # its counter began later (V9)
     return not is_value(version) and version.stamp >= value.stamp
 
 
 def _replaces(version: Sibling, value: Sibling) -> bool:
-    """Whether it takes the place of a value. Between two values with one stamp, the actor decides (V6)."""
+    """Returns whether `version` overrides `value`, by being a later value or member. Between two values with the same stamp,
+    the actor decides (V6).
+    """
     if is_value(version):
         return age_key(version) > age_key(value)
     return version.stamp >= value.stamp and version.content_type not in (EXPIRY, CONTRIBUTION)
 
 
 def _type_of(version: Sibling) -> str:
-    """The same text for all versions of one type of value; "" for those that go with any type."""
+    """Returns a label that is equal for all versions of one type of value, or "" for versions that go with any type, such as
+    tombstones and expiries.
+    """
     if version.tombstone or version.content_type in (EXPIRY, MEMBER_TOMBSTONE):
         return ""
     is_string = is_value(version) or version.content_type == CONTRIBUTION
@@ -130,7 +142,9 @@ def _of_last_type(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> None:
-    """The versions keep their dots and stamps."""
+    """Merges an ordinary write that has arrived late into a linearizable key. Its versions keep their dots and stamps. Raises
+    Flushed if the bucket's `incarnation` has changed.
+    """
     if incarnation != working_copy.bucket.prefix:
         raise Flushed
     working_copy.record = with_late(working_copy.record, late)
@@ -138,7 +152,9 @@ def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> No
 
 
 def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
-    """Drops what is left of removed members, once no late increment can come (V8). `pairs`: member, digest of its versions, …"""
+    """Drops what is left of removed members, once no late increment can come (V8). `pairs` alternates members and the digests
+    of their versions. A member whose digest has changed stays.
+    """
     digests = zip(pairs[::2], pairs[1::2], strict=True)
     if names := [name for name, digest in digests if versions.digest_of_member(working_copy.record, name) == digest]:
         working_copy.record = versions.without_members(working_copy.record, names)

@@ -25,12 +25,16 @@ def has_expired(state: bytes, at_ms: int) -> bool:
 
 
 def ended(state: bytes, dots: DotSource) -> bytes:
-    """With a tombstone that is no write of a client. Its stamp is just above the value, so a late SET still takes effect."""
+    """Returns the state with a tombstone in the place of its value, as after an expiry. The tombstone's stamp is just above
+    the value's, so a late SET still takes effect.
+    """
     return dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
 
 def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
-    """So no owner shows afterwards what has expired by then, whatever its clock says."""
+    """Returns the state with all that has expired by `at_ms` recorded as ended, so that no owner shows it afterwards,
+    whatever its clock says.
+    """
     # hot path
     if versions.has_no_expiry(state):
         return state
@@ -40,7 +44,9 @@ def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
 
 
 def mark(working_copy: WorkingCopy) -> None:
-    """Makes the key linearizable. Until then, its expiry was that of any other key."""
+    """Sets the linearizable flag on the key, unless it has it. What has expired by this node's clock is ended first, because
+    until now the key expired like any other.
+    """
     # hot path
     if not has_linearizable_flag(record := working_copy.record):
         state = (
@@ -50,8 +56,9 @@ def mark(working_copy: WorkingCopy) -> None:
 
 
 def merge_unconverted(answers: Sequence[bytes], owners: int) -> bytes:
-    """Returns the state of a majority with these records, as a record that still needs conversion. None of them has the
-    linearizable flag."""
+    """Merges the records that a majority has answered for a linearizable key of release 0.4.0, and returns a record that
+    still needs conversion. None of the `answers` may have the linearizable flag.
+    """
     agreed = conversion.lasting(answers, answers, owners)
     ordinary = sorted(filter(None, map(conversion.ordinary_state, answers)), key=versions.max_stamp)
     state = reduce(versions.merge, ordinary, b"") if agreed is None else reduce(with_late, ordinary, state_of(agreed))
@@ -59,6 +66,7 @@ def merge_unconverted(answers: Sequence[bytes], owners: int) -> bytes:
 
 
 def converted(record: bytes, dots: DotSource) -> bytes:
-    """Returns the record of a linearizable key with the linearizable flag. It is the same at a majority, or comes from
-    `merge_unconverted`."""
+    """Returns a linearizable record of release 0.4.0 in the present format, with the linearizable flag, and any other record
+    as it is. The record must be equal at a majority, or come from `merge_unconverted`.
+    """
     return versions.with_linearizable_flag(state_of(record) or ended(b"", dots)) if needs_conversion(record) else record

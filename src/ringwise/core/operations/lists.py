@@ -42,12 +42,14 @@ class _Ends:
             raise WrongType
         self.stored = stored
         self.first = 0
-        self.number = self.end = stored.size  # of its elements
+        self.number = self.end = stored.size  # the number of its elements
         self.pushed: dict[bool, deque[bytes]] = {}  # by whether it is the left side; the outermost last
         self.size = size_of(record)  # in bytes, at most
 
     def pop(self, working_copy: WorkingCopy, left: bool, count: int) -> list[bytes]:
-        """`count` is from 1 to the number of elements."""
+        """Removes `count` elements from the left or the right end, and returns them in the order of their removal. `count`
+        must be between 1 and the length of the list.
+        """
         if count > AT_ONCE:
             return _pop_many(working_copy, left, count)
         self.number -= count
@@ -128,7 +130,9 @@ def _pop_many(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes]:
 
 
 def list_push(working_copy: WorkingCopy, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
-    """Returns the length."""
+    """Pushes elements onto the left or the right end of a list, and returns its new length. An absent key stays absent unless
+    `creates` is set.
+    """
     # hot path
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     if ends.number or creates:
@@ -149,7 +153,7 @@ def list_push(working_copy: WorkingCopy, bytes_max: int, left: bool, creates: bo
 
 
 def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] | None:
-    """None if the key is absent."""
+    """Removes up to `count` elements from the left or the right end of a list, and returns them, or None if the key is absent."""
     # hot path
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     if not ends.number:
@@ -158,8 +162,11 @@ def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] |
 
 
 def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
-    """If it would remove more than `most` elements, it removes none, and returns what `list_remove` is to remove from each end:
-    whether that is the left one, and the stretch."""
+    """Trims a list to the indexes from `start` to `stop`, and returns an empty list.
+
+    If `most` is set and more elements would go, it removes none. It then returns the work for `list_remove`: for each end,
+    whether it is the left one, and the stretch to remove.
+    """
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
     sides = [(left, low, high) for left, low, high in ((True, 0, first), (False, end, size)) if low < high]
@@ -191,7 +198,9 @@ def list_set(working_copy: WorkingCopy, bytes_max: int, index: int, element: byt
 
 
 def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: bytes, element: bytes) -> int:
-    """Returns the length; 0 if the key is absent, and -1 if the pivot is."""
+    """Inserts an element before or after the first `pivot`, and returns the list's new length. Returns 0 if the key is
+    absent, and -1 if the pivot is.
+    """
     elements = _elements(working_copy)
     found = next(elements.find(pivot, 0, len(elements)), None)
     if found is None:
@@ -208,8 +217,12 @@ def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: 
 def list_remove(
     working_copy: WorkingCopy, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
-    """Removes elements of a stretch, from its left or its right end: up to `most` (0: all), and only those that are `equal` to an
-    element, if it is given. Returns how many, and the rest of the stretch, unless it has come to its end."""
+    """Removes elements between the positions `low` and `high`, beginning at the left or the right. Returns how many it has
+    removed, and the stretch that is left to examine, or None if there is none.
+
+    It examines up to `most` elements (0 means all), and only those equal to `equal`, if that is given. Elements that were
+    written after `stamp` stay.
+    """
     elements = _elements(working_copy)
     stamp = stamp or versions.max_stamp(working_copy.record)
     start = elements.index_of(low)
@@ -236,7 +249,7 @@ def list_remove(
 
 
 def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[bytes]) -> None:
-    """Replaces everything that is known by this list."""
+    """Replaces whatever the key holds by a list of these elements."""
     if len(elements) > AT_ONCE:
         in_parts(
             working_copy,
@@ -252,7 +265,7 @@ def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[byt
 
 
 def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes]) -> None:
-    """The same for the entries of another list, which keep their positions."""
+    """Replaces whatever the key holds by a list of these entries, which come from another list and keep their positions."""
     if len(entries) > AT_ONCE:
         in_parts(
             working_copy,
@@ -267,7 +280,7 @@ def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Seque
 def list_merge(
     working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()
 ) -> None:
-    """Puts entries of the list that this one was copied from."""
+    """Adds entries from the list that this list was copied from, at their own positions, and deletes the versions `removed`."""
     _write(working_copy, _elements(working_copy), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
 
 
@@ -286,7 +299,7 @@ def list_put(working_copy: WorkingCopy, bytes_max: int, left: bool, element: byt
 
 
 def list_drop(working_copy: WorkingCopy, position: Position, element: bytes) -> bool:
-    """Returns whether the element was still there."""
+    """Removes the list's element at this position if it still equals `element`, and returns whether it did."""
     elements = or_list.elements(working_copy.record, working_copy.wall_ms)
     if elements is None or (at := elements.index_of(position)) == len(elements):
         return False

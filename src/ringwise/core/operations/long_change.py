@@ -19,7 +19,9 @@ TOO_MANY = "a transaction or script cannot remove so many members from such a la
 
 
 def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:
-    """Raises OverLimit if the changes would not fit into memory."""
+    """Raises OverLimit if one step would remove too many members (`count`) from a collection of `size_bytes`, so that the
+    changes would not fit into memory.
+    """
     if size_bytes > WHOLE_BYTES_MAX and count > (limit := REMOVED_MAX // (SCATTERED_SHARE if is_scattered else 1)):
         raise OverLimit(
             f"{TOO_MANY}, the limit is {limit}; trim it by a command of its own, outside a MULTI or a script",
@@ -43,7 +45,9 @@ def in_parts(
     first: Callable[[Sequence[T]], int | None] | None = None,
     at_once: int = 0,
 ) -> int:
-    """Returns the sum of the results. `first` takes the place of `change` for the first part. A Failure undoes all parts."""
+    """Calls `change` for one slice of the items after another, with pauses in between, and returns the sum of its results.
+    `first`, if given, is called for the first slice instead. A Failure undoes the changes of all slices.
+    """
     before = working_copy.record
     total = 0
     pause()

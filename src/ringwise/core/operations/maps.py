@@ -26,7 +26,9 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()) -> Fields:
-    """With `names`, it may lack other fields. Raises WrongType."""
+    """Returns the fields of the key's hash or sorted set. If `names` is given, the result may have only those fields. Raises
+    WrongType if the key has another type.
+    """
     # hot path
     pending = working_copy.sum
     if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
@@ -46,14 +48,16 @@ def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()
 
 @cache
 def with_headroom(bytes_max: int) -> int:
-    """The limit for a change of present members. It adds no data, but its versions take room."""
+    """Returns the size limit for a change of existing members, which is up to half above `bytes_max`. Such a change adds no
+    data, but its versions take room.
+    """
     return max(bytes_max, min(bytes_max * 3 // 2, RECORD_BYTES_MAX))
 
 
 def contribute(
     working_copy: WorkingCopy, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
 ) -> None:
-    """Writes this actor's contribution to a field, in the place of its last ones."""
+    """Writes the `total` of an actor's increments of a field, in the place of that actor's earlier totals."""
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = working_copy.origin(actor, field.base, field.counted)
     bytes_max = with_headroom(bytes_max) if field.exists else bytes_max
@@ -63,8 +67,9 @@ def contribute(
 
 
 def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[bytes]) -> int:
-    """Returns how many there were. If a field was incremented, a version of it stays, so that no late contribution brings its
-    total back."""
+    """Removes these fields of a hash or a sorted set, and returns how many of them existed. A field that was incremented
+    leaves a version that marks its removal, so that no late increment brings its total back.
+    """
     if len(names) > AT_ONCE:
         return in_parts(
             working_copy, names, lambda part: remove_fields(working_copy, fields_of(fields.kind, working_copy), part)
@@ -86,8 +91,9 @@ def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[byt
 def replace_all(
     working_copy: WorkingCopy, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0
 ) -> None:
-    """Replaces everything that is known by this collection. A member tombstone with the greatest stamp is the cut, so that
-    no late contribution is added to it."""
+    """Replaces whatever the key holds by a collection of these entries. It also writes a member tombstone with the old
+    record's greatest stamp, so that no late increment of an old member is added to the new collection.
+    """
     record = working_copy.record
     tombstones = (
         [(MEMBER_TOMBSTONE, tombstone_value(versions.living_versions(record), versions.max_stamp(record)))]

@@ -25,7 +25,7 @@ EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 
 
 class Receipt(NamedTuple):
-    """Holds a reply, or the code and the text of an error. The `reply` of an error is its cause."""
+    """The stored outcome of a step: its reply, or the code and the text of its error. For an error, `reply` encodes the cause."""
 
     reply: bytes
     code: str
@@ -49,13 +49,15 @@ def _keep(working_copy: WorkingCopy, receipt: bytes) -> None:
 
 
 class StepWithReceipt(WideStep, kw_only=True):
-    """Its outcome is the encoded receipt of `step`. The reply of an operation that has none is its two records."""
+    """Wraps `step` so that it takes effect once, however often it is sent. Its outcome is the encoded receipt. For an
+    operation without a reply, the receipt has the records before and after.
+    """
 
     step: Step
     receipt_key: bytes
-    prefix: bytes  # of the bucket. A flush takes the receipt away, so the step must not run afterwards
+    prefix: bytes  # The prefix of the bucket. A flush takes the receipt away, so the step must not run afterwards.
     is_repeated: bool
-    forget_events: Callable[[], None] = lambda: None  # those of the earlier runs of `step` (R13)
+    forget_events: Callable[[], None] = lambda: None  # drops the key events of earlier runs of `step` (R13)
 
     decides: ClassVar[bool] = True
 
@@ -97,7 +99,9 @@ class StepWithReceipt(WideStep, kw_only=True):
         return [self.receipt_key, *self.step.parts()]
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """Runs the first try on the key alone. Raises OutOfReach unless the working copy has a place for the receipt."""
+        """Runs the first try of the step on its key alone, and returns the encoded receipt, which it stores if the key has
+        changed. Raises OutOfReach for a repeated try, or if the working copy has no `receipt` to write to.
+        """
         # hot path
         if working_copy.receipt is None or self.is_repeated or working_copy.bucket.prefix != self.prefix:
             raise OutOfReach(working_copy.bucket, self.receipt_key)
@@ -113,7 +117,11 @@ class StepWithReceipt(WideStep, kw_only=True):
         return receipt
 
     def run_in(self, working_copies: WorkingCopies) -> bytes:
-        """A repetition leaves a receipt even if it changes nothing, because the first owner may only be late."""
+        """Returns the stored receipt if the step has run before. Otherwise it runs the step, and returns the new receipt,
+        which it stores if something has changed.
+
+        A repeated try stores its receipt in any case, because the first owner may only be late.
+        """
         if working_copies.bucket.prefix != self.prefix:
             raise Busy(EMPTIED, Cause.EMPTIED)
         stored = working_copies.open(self.receipt_key, True)

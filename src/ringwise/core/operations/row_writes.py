@@ -1,4 +1,4 @@
-"""Successive writes of members of one indexed collection become one change (B5): a hot key costs one delta for each hold."""
+"""Successive writes of members of one indexed collection become one change (B5): a hot key costs one delta for each lease."""
 
 from __future__ import annotations
 
@@ -18,20 +18,22 @@ NewRows = dict[bytes, tuple[str, bytes]]  # by name: the content type and the va
 
 
 class RowWrites(Struct, gc=False):
-    """Versions that are not in the record yet."""
+    """Writes of a collection's members that are pending in a working copy, and not in its record yet."""
 
-    members: Members  # of the record, and so without these
+    members: Members  # the members in the record, without the pending ones
     role: str  # the content type of the collection
     new: NewRows
     replaced: list[Sibling]
-    size: int  # of the record with them, at most
+    size: int  # an upper bound for the size of the record with the pending versions
 
     def goes_on(self, role: str, names: Sequence[bytes]) -> bool:
-        """Whether `members` serves one more write, of these members of such a collection."""
+        """Returns whether a write of these members can join the pending writes: the collection's type is `role`, there is
+        room, and none of the members is pending already.
+        """
         return self.role == role and len(self.new) < ROWS_MAX and self.new.keys().isdisjoint(names)
 
     def has_room(self, parts: Sequence[bytes], bytes_max: int) -> bool:
-        """Whether versions with these names and values will surely join them."""
+        """Returns whether the record certainly stays within `bytes_max` if versions with these names and values are added too."""
         return self.size + sum(map(len, parts)) + VERSION_BYTES_MAX * len(parts) <= bytes_max
 
     @property
@@ -51,7 +53,10 @@ def write_rows(
     noun: str = "set",
     origin: int = 0,
 ) -> None:
-    """Writes a version for each of some members, and covers what is obsolete. Raises CollectionTooLarge."""
+    """Writes the `new` versions of some members in the place of `replaced` and of obsolete versions. In an indexed
+    collection, the write may stay pending, to be joined by the next ones. Raises CollectionTooLarge if the record would
+    exceed `bytes_max`.
+    """
     # hot path
     record = working_copy.written
     pending = working_copy.sum

@@ -28,7 +28,7 @@ def _members(working_copy: WorkingCopy) -> Members:
 
 
 def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
-    """A version for each new member; those that have expired go. Returns how many are new."""
+    """Adds members to a set, and returns how many of them are new. The write also drops versions that have expired."""
     if len(members) > AT_ONCE:
         return in_parts(working_copy, members, lambda part: set_add(working_copy, bytes_max, *part))
     if type(pending := working_copy.sum) is RowWrites and pending.goes_on(MEMBER, members):
@@ -43,7 +43,7 @@ def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
 
 
 def set_remove(working_copy: WorkingCopy, *members: bytes) -> int:
-    """Replaces the known versions of these members by a member tombstone. Returns how many there were."""
+    """Removes members from a set, and returns how many of them existed. A member tombstone replaces their known versions."""
     if len(members) > AT_ONCE:
         return in_parts(working_copy, members, lambda part: set_remove(working_copy, *part))
     present = _members(working_copy)
@@ -59,14 +59,16 @@ def set_remove(working_copy: WorkingCopy, *members: bytes) -> int:
 
 
 def set_pop(working_copy: WorkingCopy, count: int, seed: int) -> list[bytes]:
-    """Removes members by chance, and returns them. With the same seed, a step that runs again chooses the same ones."""
+    """Removes up to `count` random members from a set, and returns them. With the same seed, a step that runs again picks the
+    same members.
+    """
     chosen = by_chance(_members(working_copy).by_name, count, Random(seed))
     set_remove(working_copy, *chosen)
     return chosen
 
 
 def set_store(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> None:
-    """Replaces everything that is known by this set, or deletes the key if the set is empty."""
+    """Replaces whatever the key holds by a set of these members, or deletes the key if there are none."""
     if len(members) > AT_ONCE:
         add, store = partial(set_add, working_copy, bytes_max), partial(set_store, working_copy, bytes_max)
         in_parts(working_copy, members, lambda part: add(*part), lambda part: store(*part))

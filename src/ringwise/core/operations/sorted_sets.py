@@ -26,7 +26,9 @@ COUNTS_CHANGED = 16  # ZADD with CH
 
 
 def score_set(working_copy: WorkingCopy, bytes_max: int, conditions: int, *pairs: bytes) -> int:
-    """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
+    """Sets the scores of members that meet the conditions, for ZADD. `pairs` alternates members and encoded scores. Returns
+    how many members are new, and with COUNTS_CHANGED also those whose score has changed.
+    """
     if len(pairs) > AT_ONCE:
         return in_parts(working_copy, pairs, lambda part: score_set(working_copy, bytes_max, conditions, *part))
     fields = fields_of(SORTED, working_copy, pairs[::2])
@@ -47,7 +49,9 @@ def score_set(working_copy: WorkingCopy, bytes_max: int, conditions: int, *pairs
 
 
 def _meets(old: float | None, new: float, conditions: int) -> bool:
-    """NX: only new members; XX: only present ones; GT and LT: present members only if their score becomes greater, or less."""
+    """Returns whether a member may go from the score `old` (None if it is absent) to `new`. NX allows only new members, and
+    XX only existing ones. With GT or LT, an existing score must rise or fall.
+    """
     if old is None:
         return not conditions & XX
     return not (conditions & NX or (conditions & GT and new <= old) or (conditions & LT and new >= old))
@@ -69,7 +73,9 @@ def _write_entries(
 def score_increment(
     working_copy: WorkingCopy, bytes_max: int, conditions: int, member: bytes, amount: Payload
 ) -> float | None:
-    """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber."""
+    """Adds an amount to a member's score, and returns the new score, or None if the conditions are not met. Raises
+    ScoreNotANumber if the sum is NaN.
+    """
     # hot path
     fields = fields_of(SORTED, working_copy, (member,))
     field = fields.of(member)
@@ -106,7 +112,9 @@ def score_pop(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
 
 
 def score_take(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
-    """The same for ZMPOP and the blocking pops, as an operation that replies (core/operations/table.py)."""
+    """Removes and returns the members with the lowest or highest scores, for ZMPOP and the blocking pops. It differs from
+    `score_pop` only in that its sink gets this result, and not the records (table.py).
+    """
     return score_pop(working_copy, count, highest)
 
 
@@ -122,8 +130,12 @@ def score_remove_range(working_copy: WorkingCopy, by: bytes, start: bytes, stop:
 def score_remove_part(
     working_copy: WorkingCopy, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
 ) -> tuple[int, list[bytes]]:
-    """The same for up to `most` members. Returns how many, and the `rest` with which it goes on, if there is any: the score and
-    the name of its first member, and of its last one. So ranks count as they were at the first part."""
+    """Removes up to `most` members of a range from a sorted set. Returns how many it has removed, and the `rest` for the next
+    call, which is empty at the end.
+
+    `rest` has the score and the name of the first member that is left, and those of the last. So a range of ranks keeps the
+    meaning that it had in the first call.
+    """
     fields = fields_of(SORTED, working_copy)
     range_ = Range(by, start, stop)
     members = ranked(fields.scores())

@@ -43,9 +43,9 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 class Shown(NamedTuple):
-    """What a member has."""
+    """What a client sees of one member of a collection."""
 
-    value: bytes  # of a field; a score; all of a row of a list or a stream
+    value: bytes  # the value of a field, a score, or a whole row of a list or a stream
     expiry_ms: int = 0
 
 
@@ -64,14 +64,18 @@ _decode_changes = msgpack.Decoder(list[Change]).decode
 
 
 def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
-    """Whether the collection has ended as a whole: by a DEL, or by a value of another type."""
+    """Returns whether the record's collection of the content type `role` has ended as a whole, by a DEL or by a value of
+    another type.
+    """
     if (shown := versions.visible_version(record, wall_ms)) is not None:
         return shown.content_type != role
     return any(each.tombstone for each in versions.living_versions(record))
 
 
 def _lookup(role: str, record: bytes, wall_ms: int) -> _Lookup:
-    """Returns a function that finds a member by its name. Its results are equal for a collection and its copy."""
+    """Returns a function that gives what the record shows for a member's name, or None if the member is absent. Its results
+    are equal for a collection and its copy.
+    """
     if role == MEMBER:
         members = versions.members_in(record, wall_ms).by_name
         return lambda name: Shown(b"") if name in members else None
@@ -108,7 +112,9 @@ def _row_at(rows: Elements, name: bytes) -> Sibling | None:
 
 
 def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> Iterator[Change]:
-    """Yields the members that differ between two states. It reads pages, so a worker runs it."""
+    """Yields a Change for each member that differs between two states of a collection, and nothing if the collection was
+    replaced as a whole. It reads pages, so it runs in a worker.
+    """
     if is_replaced(role, earlier, wall_ms) or is_replaced(role, later, wall_ms):
         return
     before = _lookup(role, earlier, wall_ms)
@@ -119,13 +125,17 @@ def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> It
 
 
 def takes_away(role: str, change: Change) -> bool:
-    """Whether it is a removal, or tells what the groups of a stream have delivered."""
+    """Returns whether a change removes a member, or records what the consumer groups of a stream have delivered."""
     return change.after is None or (role == STREAM.entry and change.after.value < stream_rows.ENTRIES)
 
 
 def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
-    """As `copy.move_out`. Returns a record with the changes that the context has not seen, and whether these have gone, too.
-    None, with nothing done, if they are too many."""
+    """Deletes from the source of a large RENAME the versions that `context` has seen. After later increments, it deletes
+    everything.
+
+    Returns a record with the changes that the context has not seen, and whether those were deleted too. Returns None, and
+    does nothing, if they are too many.
+    """
     record = working_copy.record
     if is_replaced(role.decode(), record, working_copy.wall_ms):
         forget(working_copy, context)
@@ -141,7 +151,11 @@ def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes
 
 
 def put_changes(working_copy: WorkingCopy, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
-    """`expiry_ms`: of the key, which loses it if it is empty for a moment."""
+    """Applies to the target of a RENAME the `packed` changes that its source has had since the copy. A member that a client
+    has changed at the target stays, except that increments add up.
+
+    `expiry_ms` is the key's expiry, which is set again if the key has lost it by being empty for a moment.
+    """
     role = content_type.decode()
     changes = _decode_changes(packed)
     if is_replaced(role, working_copy.record, working_copy.wall_ms) or 0 < expiry_ms <= working_copy.wall_ms:
@@ -192,7 +206,9 @@ def _put_rows(
 
 
 def _add_difference(working_copy: WorkingCopy, bytes_max: int, kind: Kind, change: Change) -> None:
-    """Adds the change of a number at the source to a member that was incremented at the target."""
+    """Adds the amount by which a member has changed at the source of a RENAME to that member at the target, if it was
+    incremented there too.
+    """
     name, before, after = change
     if after is None or not maps.fields_of(kind, working_copy).of(name).counted:
         return

@@ -38,7 +38,7 @@ Delivered: TypeAlias = list[bytes]  # the values of entries; one that was delete
 
 
 class Counts(NamedTuple):
-    """What tells how far a group has read, as far as deletions let it be known."""
+    """The figures of a stream from which follows how many entries a consumer group has read, unless deletions hide that."""
 
     head: Head
     length: int
@@ -52,7 +52,7 @@ class Counts(NamedTuple):
         return self.length > 0 and LEAST_ID != self.head.deleted >= id_
 
     def added_upto(self, id_: Id) -> int:
-        """How many entries were ever added up to an id, or UNKNOWN."""
+        """Returns how many entries were ever added to the stream up to this id, or UNKNOWN if that cannot be told."""
         head = self.head
         if not head.added or id_ == head.last or (id_ < head.last and not self.length):
             return head.added
@@ -61,7 +61,9 @@ class Counts(NamedTuple):
         return max(UNKNOWN, head.added - self.length + (id_ == self.first))
 
     def read_with(self, read: int, last: Id, id_: Id) -> int:
-        """How many entries a group has read when it moves on from `last`."""
+        """Returns how many entries a group has read once it moves from the entry `last` on to the next entry `id_`, or
+        UNKNOWN. `read` is its count so far.
+        """
         if read != UNKNOWN and last >= self.first and not self.has_gap_from(last):
             return min(read + 1, COUNT_MAX)
         return self.added_upto(id_) if self.head.added else read
@@ -78,7 +80,7 @@ class Counts(NamedTuple):
 
 
 class _Visit:
-    """The changes of a command in which a consumer takes part."""
+    """Collects the changes that one command of a consumer makes to its group, and writes them in `end`."""
 
     def __init__(self, working_copy: WorkingCopy, stream: Stream, group: Group, consumer: bytes) -> None:
         self.working_copy = working_copy
@@ -88,7 +90,7 @@ class _Visit:
         self.is_active = False
         self._changed: dict[bytes, bytes | None] = {}  # values, by name
         self._section = section_of(PENDING, group.name)
-        self._pending: dict[Id, Pending | None] = {}  # that have changed
+        self._pending: dict[Id, Pending | None] = {}  # the pending entries that have changed
 
     def pending(self, id_: Id) -> Pending | None:
         if id_ in self._pending:
@@ -103,13 +105,15 @@ class _Visit:
         self._pending[id_] = self._changed[self._section + id_] = None
 
     def advance(self, id_: Id, read: int) -> None:
-        """The group has delivered all entries up to an id."""
+        """Notes that the group has delivered all entries up to this id, and has `read` so many in all."""
         ahead = [each for each in self.group.cursors if each.id > id_]
         value = Group(self.group.name, read, [cursor_at(self.working_copy, self.stream.epoch(), id_), *ahead]).value()
         self._changed[value[NAME]] = value
 
     def end(self, bytes_max: int) -> None:
-        """A stream that is full can still be read, up to half as much again."""
+        """Writes the collected changes, and the time at which the consumer was last seen. Without changes, it writes that
+        time only once in SEEN_STEP_MS. The record may exceed `bytes_max` by half, so that a full stream can still be read.
+        """
         stream = self.stream
         now_ms = self.working_copy.now_ms
         row = stream.row(rows.consumer_name(self.group.name, self.consumer))
@@ -130,7 +134,9 @@ def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
 
 
 def group_set(working_copy: WorkingCopy, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
-    """Creates a group, or moves it. A new one replaces what a partition may have left of an earlier one."""
+    """Creates a consumer group, or moves an existing one, so that `last` is its last delivered id. A new group replaces what
+    a partition may have left of an earlier group with that name.
+    """
     old = stream.row(rows.group_name(name))
     head = stream.head()
     added = [Group(name, read, [cursor_at(working_copy, stream.epoch(), last)]).value()]
@@ -150,7 +156,7 @@ def consumer_create(working_copy: WorkingCopy, bytes_max: int, stream: Stream, g
 
 
 def consumer_delete(working_copy: WorkingCopy, stream: Stream, group: Group, name: bytes) -> int | None:
-    """Returns how many entries were pending for it; None if there is no such consumer."""
+    """Deletes a consumer with its pending entries, and returns how many those were, or None if there is no such consumer."""
     if (row := stream.row(rows.consumer_name(group.name, name))) is None:
         return None
     pending = list(stream.pending(group.name, consumer=name))
@@ -161,7 +167,9 @@ def consumer_delete(working_copy: WorkingCopy, stream: Stream, group: Group, nam
 def group_read(
     working_copy: WorkingCopy, bytes_max: int, name: bytes, consumer: bytes, after: Id, count: int, awaits_ack: bool
 ) -> Delivered | None:
-    """Delivers NEW entries, or again those behind an id that are pending for the consumer. None if there is no such group."""
+    """Returns the entries that XREADGROUP delivers to a consumer, or None if there is no such group. If `after` is NEW, these
+    are entries that the group has not delivered yet. Otherwise they are the consumer's pending entries after that id.
+    """
     stream = stream_of(working_copy)
     if (group := stream.group(name)) is None:
         return None
@@ -209,7 +217,7 @@ def group_acknowledge(working_copy: WorkingCopy, stream: Stream, group: bytes, i
 
 class Claim(NamedTuple):
     consumer: bytes
-    idle_ms: int  # that an entry has to be pending
+    idle_ms: int  # for so long an entry must have been idle
     delivered_ms: int
     is_delivery: bool  # False: JUSTID
     deliveries: int = UNKNOWN  # UNKNOWN: they are counted on
@@ -218,7 +226,9 @@ class Claim(NamedTuple):
 
 
 def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
-    """None if the entry was deleted; then it is no longer pending."""
+    """Gives one entry to the claiming consumer if it qualifies, and returns its values, or an empty list if it does not
+    qualify. Returns None if the entry was deleted, and then drops it from the pending entries.
+    """
     pending = visit.pending(id_)
     twins = [each.value for each in visit.stream.between_ids(id_, id_)]
     if not twins:
@@ -249,7 +259,9 @@ def group_claim(
 def group_claim_idle(
     working_copy: WorkingCopy, bytes_max: int, stream: Stream, group: Group, claim: Claim, start: Id, count: int
 ) -> tuple[Id, Delivered, list[Id]]:
-    """Returns where to go on, the claimed entries, and the pending ids that were deleted."""
+    """Claims up to `count` idle pending entries from the id `start` on, for XAUTOCLAIM. Returns the id at which to go on, the
+    claimed entries, and the pending ids whose entries were deleted.
+    """
     visit = _Visit(working_copy, stream, group, claim.consumer)
     deleted = []
     claimed: Delivered = []

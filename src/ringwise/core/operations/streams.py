@@ -27,12 +27,12 @@ ANY = -1  # a part of an id that the stream chooses
 
 
 class Trim(NamedTuple):
-    """Removes the oldest entries."""
+    """Says how many of a stream's oldest entries to remove."""
 
-    length: int = ANY  # that may stay; ANY: those `below` go
+    length: int = ANY  # the number of entries that may stay; with ANY, those with an id below `below` go
     below: bytes = b""  # an id, or the beginning of one
     block: int = 1
-    limit: int = 0  # of removed entries; 0: none
+    limit: int = 0  # the most entries to remove, or 0 for no limit
 
 
 def stream_of(working_copy: WorkingCopy) -> Stream:
@@ -48,14 +48,14 @@ def write(
     removed: Sequence[Sibling | None],
     bytes_max: int = 0,
 ) -> None:
-    """New rows, by their values, in the place of others."""
+    """Writes rows with the values `added` to a stream, in the place of the rows `removed`, among which None is ignored."""
     new = [(ROW, value) for value in added]
     tombstones, replaced = stream.change(bool(new), list(filter(None, removed)))
     working_copy.write_each(tombstones + new, replaced, bytes_max, STREAM.noun)
 
 
 def remove(working_copy: WorkingCopy, stream: Stream, removed: Sequence[Sibling]) -> None:
-    """Any number of rows."""
+    """Removes these rows from a stream, in several slices if they are many."""
     if len(removed) > AT_ONCE:
         in_parts(working_copy, removed, lambda part: write(working_copy, stream_of(working_copy), (), part))
     elif removed:
@@ -73,7 +73,7 @@ class _Ends:
         self.last = head.last
         self.added = head.added
         self.start = stored.rank(ENTRIES)
-        self.number = stored.size - self.start - (stored.head_row() is not None)  # of its entries
+        self.number = stored.size - self.start - (stored.head_row() is not None)  # the number of its entries
         self.trimmed: list[Sibling] = []
         self.new: list[bytes] = []
         self.size = size_of(working_copy.written)  # in bytes, about
@@ -93,7 +93,9 @@ class _Ends:
         return id_
 
     def excess(self, trim: Trim, coming: Sequence[bytes] = ()) -> int:
-        """How many entries a trim removes, once these are added. Blocks count from the first entry that there ever was."""
+        """Returns how many entries a trim has to remove once the `coming` entries are added. An approximate trim removes
+        whole blocks, which count from the first entry that the stream ever had.
+        """
         length = self.number + len(coming)
         below = ENTRIES + trim.below
         if trim.length == ANY:
@@ -108,11 +110,13 @@ class _Ends:
         return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
 
     def check_trim(self, count: int) -> None:
-        """Raises OverLimit. A small rest travels whole."""
+        """Raises OverLimit if removing `count` entries is too much for one step. It is not if the rest of the stream is
+        small, because the rest is then sent whole.
+        """
         check_removal(self.size * (self.number - count) // (self.number or 1), count)
 
     def oldest(self, count: int, skipped: int = 0) -> Sequence[Sibling]:
-        """Of the stored entries that are left."""
+        """Returns up to `count` of the oldest stored entries that are not trimmed yet, after the first `skipped` ones."""
         first = self.start + len(self.trimmed) + skipped
         return self.stored.entries(first, first + count) if (count := min(count, self.number - len(self.new))) else ()
 
@@ -133,7 +137,9 @@ class _Ends:
 def stream_add(
     working_copy: WorkingCopy, bytes_max: int, creates: bool, ms: int, sequence: int, payload: bytes, trim: Trim | None
 ) -> tuple[Id, int] | None:
-    """Returns the id, and how many entries were removed; None if the key stays absent."""
+    """Adds an entry to a stream, and applies the trim. Returns the entry's id and the number of entries removed, or None if
+    the key is absent and `creates` is not set.
+    """
     # hot path
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     if not (creates or ends.stored.size or working_copy.sum):
@@ -179,7 +185,9 @@ def _remove_oldest(working_copy: WorkingCopy, count: int) -> None:
 def stream_trim(
     working_copy: WorkingCopy, most: int, length: int, below: bytes, block: int, limit: int
 ) -> tuple[int, bytes]:
-    """Removes up to `most` entries. Returns how many; and if the trim has more to remove, the `below` with which it goes on."""
+    """Removes up to `most` of the oldest entries that the trim selects. Returns how many it has removed, and the `below` with
+    which a further call goes on, or b"" if the trim is complete.
+    """
     ends = _Ends(working_copy)
     if not (count := ends.excess(Trim(length, below, block, limit))):
         return 0, b""
@@ -190,7 +198,7 @@ def stream_trim(
 
 
 def stream_delete(working_copy: WorkingCopy, stream: Stream, ids: Sequence[Id]) -> int:
-    """Returns how many of the ids there were."""
+    """Deletes the entries with these ids from a stream, and returns how many of the ids existed."""
     if len(ids) > AT_ONCE:
         return in_parts(working_copy, ids, lambda part: stream_delete(working_copy, stream_of(working_copy), part))
     found = {id_: twins for id_ in ids if (twins := list(stream.between_ids(id_, id_)))}
@@ -211,13 +219,14 @@ def stream_set_head(working_copy: WorkingCopy, stream: Stream, head: Head) -> No
 
 
 def cursor_at(working_copy: WorkingCopy, epoch: bytes, id_: Id) -> rows.Cursor:
-    """Of a group that has delivered all entries of the working copy up to an id."""
+    """Returns the cursor of a consumer group that has delivered all of the working copy's entries up to this id."""
     return rows.Cursor(id_, epoch, *versions.seen_dots(working_copy.record).lists())
 
 
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
-    """Its row in a copy. The entries of a copy have new dots, so a group that has yet to catch up begins again at the first
-    entry that it has left out."""
+    """Returns the value of a consumer group's row for a copy of the stream. The entries of a copy have new dots, so a group
+    that has skipped a late entry begins again at the first such entry.
+    """
     last = group.last
     read = group.read
     left_out = next(stream.undelivered(group), None)
@@ -228,14 +237,14 @@ def copied_group(stream: Stream, group: rows.Group) -> bytes:
 
 
 def copied_rows(stream: Stream) -> list[bytes]:
-    """The arguments of `stream_store`."""
+    """Returns the values of all rows of a stream, as `stream_store` takes them to make a copy."""
     groups = [copied_group(stream, group) for group in stream.groups()]
     others = [*stream.rows(rows.CONSUMERS, rows.CONSUMERS), *stream.rows(rows.PENDING, ENTRIES)]
     return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
 
 
 def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Replaces everything that is known by this stream."""
+    """Replaces whatever the key holds by a stream whose rows have these values."""
 
     def begin(part: Sequence[bytes]) -> None:
         replace_all(working_copy, STREAM, bytes_max, [(ROW, value) for value in part])
@@ -250,7 +259,9 @@ def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[byt
 
 
 def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Puts rows in the place of those with their names. Their idle times begin now, and the last id does not fall."""
+    """Writes rows with these values into a stream, replacing the rows with the same names. The idle times of consumers and
+    pending entries begin now, and the stream's last id never falls.
+    """
     stream = stream_of(working_copy)
     new = {}
     head = stream.head()
@@ -270,7 +281,9 @@ def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[byte
 def stream_merge(
     working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]
 ) -> None:
-    """Puts rows of the stream that this one was copied from. Groups also deliver entries that come below the last id."""
+    """Adds rows from the stream that this stream was copied from, and deletes the rows `removed`. Consumer groups will also
+    deliver the added entries whose ids are below the last id.
+    """
     stream = stream_of(working_copy)
     head = stream.head()
     new = [each for each in values if not each.startswith((rows.GROUPS, rows.HEAD))]
@@ -290,7 +303,9 @@ def stream_merge(
 
 
 def _put_groups(working_copy: WorkingCopy, bytes_max: int, values: Iterable[bytes]) -> None:
-    """They come in a write of their own, because their cursors need the dots of the entries."""
+    """Writes the consumer groups among these row values. They need a write of their own, after the entries, because their
+    cursors hold the dots of the entries.
+    """
     if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:
         stream = stream_of(working_copy)
         epoch = stream.epoch()

@@ -42,7 +42,9 @@ _viewing_decoder = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw, list[
 
 
 def text_of(record: bytes, wall_ms: int) -> Text | None:
-    """As `versions.value_of`."""
+    """Returns the string that a record shows, or None if the key is absent. Unlike `versions.value_of`, it returns a view of
+    a large value, and no copy.
+    """
     if record and record[FORM_AT] == PAGED:
         if versions.visible_version(head_of(record), wall_ms) is None:
             return None
@@ -58,13 +60,15 @@ def text_of(record: bytes, wall_ms: int) -> Text | None:
 
 
 def append(working_copy: WorkingCopy, suffix: bytes, bytes_max: int) -> int:
-    """Returns the new length."""
+    """Appends bytes to a string, and returns its new length."""
     old, text = old_string(working_copy)
     return edit(working_copy, old, text, [(len(text), suffix)], bytes_max)
 
 
 def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: int) -> int:
-    """Returns the new length. Zero bytes fill a gap. Without bytes, nothing changes."""
+    """Overwrites a string from `offset` on, and returns its new length. A gap is filled with zero bytes. An empty `part`
+    changes nothing.
+    """
     if not part:
         return len(text_of(working_copy.record, working_copy.wall_ms) or b"")
     if offset + len(part) > bytes_max:
@@ -73,7 +77,9 @@ def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: in
 
 
 def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Pages]:
-    """The version whose type, flags and expiry a change keeps, and its value. Raises WrongType."""
+    """Returns the key's visible version, whose type, flags and expiry an edit keeps, and its value. For an absent key, it
+    returns an empty write and b"". Raises WrongType if the key holds no string.
+    """
     large = as_large(working_copy.record)
     old = working_copy.string() if large is None else versions.visible_version(large.head, working_copy.wall_ms)
     if old is None:
@@ -86,7 +92,9 @@ def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Page
 def edit(
     working_copy: WorkingCopy, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int
 ) -> int:
-    """Writes the result of `old_string` with these edits as a new version. Returns its length."""
+    """Applies edits to a string, writes the result as a new version, and returns its length. `old` and `text` come from
+    `old_string`. Raises ValueTooLong if the length would exceed `bytes_max`.
+    """
     # hot path
     record = working_copy.record
     size = max(len(text), *[offset + len(part) for offset, part in edits])

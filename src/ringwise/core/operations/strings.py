@@ -16,13 +16,17 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """The tombstone of a DEL that finds nothing (core/data/types/counter.py)."""
+    """Returns the tombstone that a DEL writes when the key is absent. It keeps the tags of the key's counter and fields, so
+    that later increments that have not seen this DEL still count (core/data/types/counter.py).
+    """
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
 
 
 def delete(working_copy: WorkingCopy) -> bool:
-    """DEL: whether the key existed. If not, an earlier write may wait on a fallback node, or in another data centre (V5)."""
+    """Deletes the key, and returns whether it existed. It writes a tombstone even for an absent key, because an earlier write
+    may still wait on a fallback node, or in another data centre (V5).
+    """
     if exists := working_copy.exists():
         # R11: by itself it counts by its time, because its reply is the same after a SET that it has not seen.
         working_copy.delete(working_copy.stamp if working_copy.is_unbounded else 0)
@@ -32,7 +36,9 @@ def delete(working_copy: WorkingCopy) -> bool:
 
 
 def take(working_copy: WorkingCopy) -> bytes | None:
-    """GETDEL. If it finds nothing, it deletes nothing: no client has got the value that may still come."""
+    """Deletes a string and returns its value, for GETDEL. For an absent key it returns None and writes no tombstone, because
+    no client has got a value that may still arrive.
+    """
     old = working_copy.string()
     if old is None:
         return None
@@ -43,7 +49,9 @@ def take(working_copy: WorkingCopy) -> bytes | None:
 def set_(
     working_copy: WorkingCopy, value: bytes, expiry_ms: int = 0, keeps_expiry: bool = False, returns_old: bool = False
 ) -> bytes | None:
-    """A SET within a step. Returns the old value if it `returns_old`."""
+    """Sets the key to a string, as a SET within a step does. Returns the old value, if there was one and `returns_old` or
+    `keeps_expiry` is set.
+    """
     # hot path
     old = working_copy.string() if returns_old else working_copy.visible() if keeps_expiry else None
     expiry_ms = old.expiry_ms if keeps_expiry and old else expiry_ms or working_copy.default_expiry_ms
@@ -54,12 +62,12 @@ def set_(
 
 
 def write_arguments(write: Write) -> tuple[bytes, bytes, int, int]:
-    """The arguments of `put`."""
+    """Returns the fields of a write as the arguments of the operation `put`."""
     return write.value, write.content_type.encode(), write.flags, write.expiry_ms
 
 
 def put(working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int) -> None:
-    """Replaces the value."""
+    """Replaces whatever the key holds by a value with this content type, flags and expiry."""
     if content_type or flags or expiry_ms:
         working_copy.write(Write(value, content_type.decode("ascii"), flags, expiry_ms))
     else:
@@ -71,10 +79,12 @@ def put(working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int
 def put_unless_seen(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
 ) -> None:
-    """The same for a version that was stored before. If the record has seen its dot, it has taken effect already, unless a
-    greater stamp hides it (V5). Afterwards it has, so the version is no late write (V10).
+    """Writes a value that some owners have stored before with the dot (`actor`, `counter`), unless it has taken effect
+    already. It has if the record has seen that dot, and no greater stamp hides the version (V5). Afterwards the record has
+    seen the dot, so the version is no late write (V10).
 
-    Raises Busy if a collection has taken its place. As a late write, it may have lost to members that did not know of it.
+    Raises Busy if a collection has replaced the version. As a late write, it may have lost to members that did not know of
+    it.
     """
     version = versions.version_at(head := head_of(working_copy.record), actor, counter)
     is_seen = versions.seen_dots(head).has(actor, counter)
@@ -90,7 +100,9 @@ def put_unless_seen(
 def put_if_current(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, token: bytes
 ) -> None:
-    """IFCURRENT (V1). Raises ContextOvertaken."""
+    """Writes a value if the context in `token` is still current (IFCURRENT, V1). Raises ContextOvertaken if the key has a
+    version that the context has not seen.
+    """
     context = _current_context(working_copy, token)
     working_copy.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 
@@ -100,7 +112,9 @@ def delete_if_current(working_copy: WorkingCopy, token: bytes) -> None:
 
 
 def check_stamp(working_copy: WorkingCopy, context: Context) -> None:
-    """V7: the context of a client may be from the future only if the key is, too. Raises StampTooFar."""
+    """Raises StampTooFar if a client's context has a stamp too far in the future, unless the record's stamp is as great (V7).
+    A stamp that passes this check advances the clock.
+    """
     if context.stamp > versions.max_stamp(working_copy.record):
         working_copy.clock.observe(context.stamp, working_copy.now_ms)
 

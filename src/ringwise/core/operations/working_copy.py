@@ -31,8 +31,9 @@ NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
 
 
 class Sum(Protocol):
-    """Successive increments, or pushes and pops, which become one change (counters.py, lists.py, B5). One of a
-    collection also tells how many `versions` it adds and removes."""
+    """Successive increments, or pushes and pops, that are pending in a working copy and become one write (counters.py,
+    lists.py, B5). For a collection, it also tells how many `versions` it adds and removes.
+    """
 
     def write(self, working_copy: WorkingCopy) -> None: ...
 
@@ -46,18 +47,22 @@ class WorkingCopy(Struct, eq=False):
     dots: DotSource
     clock: HybridClock
     bucket: Bucket
-    evicted_stamp: int | None = None  # of an absent key, if an owner that was not asked may have a copy up to it (S7)
-    # Of its writes, unless the record has a greater one. A SET that it has not seen is later (R11). 0: that of the clock.
+    # For an absent key: an owner that was not asked may still have a copy with a stamp up to this one (S7).
+    evicted_stamp: int | None = None
+    # The stamp of its writes, unless the record has a greater one, or 0 for the clock's. A SET that the step has not seen
+    # counts as later (R11).
     stamp: int = 0
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
-    sum: Sum | None = None  # that is not in the record yet
-    is_linearizable: bool = False  # its step is (R7)
+    sum: Sum | None = None  # the pending changes that are not in the record yet
+    is_linearizable: bool = False  # its step is linearizable (R7)
     makes_linearizable: bool = False  # a change of the present step makes the key linearizable (linearizable_flag.py)
     # Its only step writes its receipt here, if a majority is known to have none (R19).
     receipt: WorkingCopy | None = None
 
     def whole(self) -> bytes:
-        """`record`, for hot code: Python enters a method much faster than a property."""
+        """Returns the record with all changes so far, after writing any pending `sum` into it. Hot code calls this instead of
+        the property `record`, because Python enters a method much faster.
+        """
         if self.sum is not None:
             pending = self.sum
             self.sum = None
@@ -75,17 +80,19 @@ class WorkingCopy(Struct, eq=False):
 
     @property
     def written(self) -> bytes:
-        """The record without `sum`."""
+        """Returns the record without the changes that are still pending in `sum`."""
         return self._record
 
     @property
     def default_expiry_ms(self) -> int:
-        """Of a new value, by the rules of its bucket; 0: never."""
+        """Returns the expiry that a new value gets from its bucket's time to live, or 0 if the bucket has none."""
         ttl_s = self.bucket.rules.ttl_s
         return ttl_s and self.now_ms + 1000 * ttl_s
 
     def apply(self, operation: Callable[Concatenate[WorkingCopy, P], T], /, *arguments: P.args, **named: P.kwargs) -> T:
-        """Runs an operation of a client. If it creates the key, this gets the time to live of its bucket."""
+        """Runs a client's operation on this working copy, and returns its result. If the operation creates the key without an
+        expiry, the key gets its bucket's time to live.
+        """
         if not self.bucket.rules.ttl_s or self.sum is not None or self.exists():
             return operation(self, *arguments, **named)
         result = operation(self, *arguments, **named)
@@ -94,7 +101,7 @@ class WorkingCopy(Struct, eq=False):
         return result
 
     def visible(self) -> Sibling | None:
-        """What the key shows, of any type; None if it is absent."""
+        """Returns the version that a client sees of the key, of any type, or None if the key is absent."""
         return versions.visible_version(self.record, self.wall_ms)
 
     def exists(self) -> bool:
@@ -103,18 +110,24 @@ class WorkingCopy(Struct, eq=False):
         return versions.shows_anything(records.head_of(record), self.wall_ms)
 
     def string(self) -> Sibling | None:
-        """The same, but raises WrongType for a collection."""
+        """Returns the version that a client sees of the key, or None if the key is absent. Raises WrongType if it is a
+        collection.
+        """
         version = self.visible()
         if version is not None and not versions.is_plain(version):
             raise WrongType
         return version
 
     def write(self, write: Write) -> None:
-        """One new version. Without a context, it replaces all others."""
+        """Adds one new version to the record. It replaces the versions in the write's context, or all versions if there is no
+        context.
+        """
         self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
 
     def delete(self, stamp: int) -> None:
-        """The tombstone of a DEL that has found the key. `stamp` 0: that of the clock."""
+        """Replaces all versions by the tombstone of a DEL that has found the key. With a `stamp` of 0, the clock gives the
+        stamp.
+        """
         # hot path
         stamp = stamp or self.clock.issue()
         self._record = self.dots.replace_one(self.whole(), "", DELETES_EARLIER, None, stamp, 0, 0, True)
@@ -127,7 +140,9 @@ class WorkingCopy(Struct, eq=False):
         noun: str = "set",
         origin: int = 0,
     ) -> None:
-        """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
+        """Writes the `new` versions, each a content type and a value, in the place of `replaced`, or of all versions if that
+        is None. Raises CollectionTooLarge, and changes nothing, if the record would exceed a `bytes_max` other than 0.
+        """
         record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             size -= hidden_bytes(record, new[-1][0] if new else "")
@@ -136,13 +151,18 @@ class WorkingCopy(Struct, eq=False):
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
-        """A contribution to a counter, in the place of some versions (V9)."""
+        """Writes this node's contribution to a counter, in the place of the versions `replaced` (V9)."""
         self._record = self.dots.replace_one(
             self._record, CONTRIBUTION, amount, replaced, self.stamp or self.clock.issue(), origin
         )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
-        """Of an actor's next contribution to a counter (V9): that of its last one, or the latest of the others."""
+        """Returns the origin for an actor's next contribution to a counter, which is the stamp at which the counter began
+        (V9).
+
+        It is the origin of the actor's last contribution, or else the latest origin of the others, or else a new stamp. It is
+        0 for a counter that adds to a value.
+        """
         if base is not None and not base.tombstone:
             return 0
         for each in counted:
@@ -155,7 +175,7 @@ class WorkingCopy(Struct, eq=False):
         return self.stamp or self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
-        """A new expiry in the place of the others (V7). 0: never."""
+        """Sets the key's expiry, in the place of the earlier ones (V7). With 0, the key never expires."""
         record = self.whole()
         if replaced := versions.registers(record):
             ahead = [

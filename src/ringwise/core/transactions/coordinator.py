@@ -388,7 +388,9 @@ class Attempt:
     # -- requests
 
     def _ask_all(self, orders: Orders) -> dict[NodeId, Report | Failure]:
-        """This node's own participant works while the other orders are under way."""
+        """Gives each leaseholder its order, waits for all, and returns each one's report or failure. This node's own
+        participant works while the other orders are under way.
+        """
         # hot path
         replies = {
             leaseholder: self._send(leaseholder, order)
