@@ -42,17 +42,18 @@ CHUNK_BYTES = 512 * 1024
 RUN_BYTES = 6 * 1024 * 1024
 ROWS, DERIVED = 0, 2  # in `IndexedCollection.trees`
 
-NewVersion: TypeAlias = tuple[
-    bytes, str, bytes
-]  # the key of its row (rows.py), a content type and a value. It is no contribution
+# A new version has the key of its row (rows.py), a content type and a value. It is never a contribution.
+NewVersion: TypeAlias = tuple[bytes, str, bytes]
 Batch: TypeAlias = list[NewVersion]  # It has all versions of its rows, and those of a row follow each other.
 
 
 class Source(ABC):
-    """One state of a collection that is copied. Its rows keep their keys, so nothing has to be sorted."""
+    """Is one state of a collection that is being copied to another key. Its rows keep their keys in the copy, so nothing has
+    to be sorted.
+    """
 
     flags = 0  # of each new version
-    derived: Tree | None = None  # if the copy has the same
+    derived: Tree | None = None  # the source's derived tree, if the copy can take it unchanged
     cut = 0  # of the key. What a row shows may depend on it (or_map.py)
 
     def __init__(self, role: str, record: bytes) -> None:
@@ -62,18 +63,24 @@ class Source(ABC):
     @property
     @abstractmethod
     def rows(self) -> Tree:
-        """Returns the rows, without the versions that have ended with the key. Only a worker may ask."""
+        """Returns the tree of the source's rows, without the versions that a deletion or expiry of the key has ended. Only a
+        worker thread may call it.
+        """
 
     @abstractmethod
     def rewritten(self, keys: list[bytes], values: list[bytes], seen: list[Dot]) -> Batch:
-        """Returns the versions that show what these entries of `rows` do. `seen` is a vector that covers the copy's members."""
+        """Returns the new versions that copy some rows of the source. `keys` and `values` are these rows as the tree stores
+        them.
+
+        `seen` is a version vector that covers all members of the copy.
+        """
 
     def summary_keys(self) -> Collection[bytes]:
-        """Returns the keys of the rows whose copies depend on other rows, too."""
+        """Returns the keys of the rows whose copies also depend on other rows. An amendment always rewrites these rows."""
         return ()
 
     def ending(self) -> Batch:
-        """Returns the versions that follow those of all rows."""
+        """Returns further versions that the copy needs after those of all rows. By default there are none."""
         return []
 
     def batches(self, actor: bytes) -> Iterator[Batch]:
@@ -84,13 +91,12 @@ class Source(ABC):
 
 
 class Content(NamedTuple):
-    """What a new collection is to have."""
+    """Describes the members of a new collection that `build` is to make."""
 
     role: str
-    batches: Callable[
-        [bytes], Iterable[Batch]
-    ]  # It gets the actor. Each batch takes a few milliseconds, and may be empty.
-    is_in_order: bool = True  # of the rows
+    # The function gets the actor. Each batch takes a few milliseconds, and may be empty.
+    batches: Callable[[bytes], Iterable[Batch]]
+    is_in_order: bool = True  # whether the rows come in the order of their keys
     source: Source | None = None  # if it is a copy of one collection
 
 
@@ -101,7 +107,7 @@ class LeafShape(NamedTuple):
 
 
 class CollectionChunk(Struct, array_like=True, frozen=True):
-    """The next entries of one tree. It may have none."""
+    """Carries the next entries of one tree of a large copy to an owner. It may have no entries."""
 
     tree: int = ROWS
     keys: list[bytes] = []
@@ -119,7 +125,7 @@ class CollectionChunk(Struct, array_like=True, frozen=True):
         return self.totals is not None
 
     def leaves(self) -> list[Leaf]:
-        """Returns new leaves with its entries."""
+        """Returns the chunk's entries as new leaves of a tree, divided as the sender has divided them if it has said how."""
         if not self.shapes:
             return divided(leaf_of(self.keys, self.values))
         leaves = []
@@ -135,7 +141,12 @@ Building: TypeAlias = Generator[CollectionChunk | Tree, Any, None]  # for a tree
 
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
-    """Yields the chunks of a body, every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
+    """Builds the trees of a new collection, and yields them chunk by chunk, each after a few milliseconds of work.
+
+    All versions get dots of `actor`, and `stamp`. The generator may also yield a sorted run as a `Tree`. The caller then
+    stages that tree, and sends the staged tree back. Raises CollectionTooLarge beyond `bytes_max`, and PageUnreadable if a
+    page of a source cannot be read.
+    """
     role = content.role
     totals = Totals()
     unordered = _Sorter()
@@ -165,7 +176,9 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
 
 
 def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> dict[bytes, Row]:
-    """Returns the rows of a batch by their keys. Their versions have the counters from `first` on."""
+    """Makes the versions of a batch, and returns them grouped by the key of their row. Their dots are those of `actor`,
+    counted from `first`.
+    """
     keys, content_types, values = (list(map(itemgetter(at), batch)) for at in range(3))
     heads = repeat(actor), count(first), repeat(stamp), repeat(0), repeat(flags)
     versions = list(map(Sibling, *heads, content_types, repeat(False), values))
@@ -178,7 +191,7 @@ def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> 
 
 
 def in_portions(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
-    """Yields lists of the items, each of which fills about one chunk."""
+    """Yields the items in lists of about CHUNK_BYTES each, as `bytes_of` measures them."""
     portion = []
     size = 0
     for item in items:
@@ -196,7 +209,7 @@ def leaves_in_portions(tree: Tree) -> Iterator[list[Leaf]]:
 
 
 def columns_in(leaves: Iterable[Leaf]) -> tuple[list[bytes], list[bytes]]:
-    """Returns all their keys, and all their values."""
+    """Returns the keys of all these leaves in one list, and their values in another."""
     keys, values = [], []
     for leaf in leaves:
         keys += leaf.keys
@@ -205,7 +218,7 @@ def columns_in(leaves: Iterable[Leaf]) -> tuple[list[bytes], list[bytes]]:
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Returns the memory that an entry takes in a leaf."""
+    """Returns the bytes of memory that a (key, value) entry takes in a leaf."""
     return len(entry[0]) + len(entry[1]) + ENTRY_BYTES
 
 
@@ -214,7 +227,7 @@ def rows_class(role: str) -> type[Rows]:
 
 
 def _totals_of(rows: Iterable[Row], stamp: int) -> Totals:
-    """Returns the totals of new rows. They have one stamp, and no contributions."""
+    """Returns the checksum, size and count of new rows. Their versions must all have `stamp`, and must not be increments."""
     codes = list(map(pack, chain.from_iterable(rows)))
     checksum = reduce(xor, map(xxh3_64_intdigest, codes), 0)
     return Totals(checksum, sum(map(len, codes)), stamp, stamp, count=len(codes)) if codes else Totals()
@@ -256,7 +269,7 @@ class _Sorter:
 
 
 class Growing(NamedTuple):
-    """A body, as far as its chunks have come."""
+    """Is a large copy that an owner is receiving, with the chunks that have arrived so far."""
 
     role: str
     trees: Sequence[Any]  # all three of a collection
@@ -270,7 +283,11 @@ class Growing(NamedTuple):
         return Growing(role, trees, Totals(), {})
 
     def with_chunk(self, actor: bytes, chunk: CollectionChunk) -> Growing:
-        """Returns the body with the entries of a chunk behind its own. Raises PageUnreadable."""
+        """Returns the copy with the entries of a chunk appended to one of its trees. The last chunk also sets the totals and
+        the dots of `actor`.
+
+        Raises PageUnreadable if a staged page cannot be read.
+        """
         trees = list(self.trees)
         if leaves := chunk.leaves():
             trees[chunk.tree] = trees[chunk.tree].extended(leaves)
@@ -280,7 +297,7 @@ class Growing(NamedTuple):
         return Growing(self.role, trees, chunk.totals, {actor: chunk.totals.count})
 
     def body(self) -> IndexedCollection:
-        """Returns the state that has seen nothing but the members of the copy."""
+        """Returns the received trees as a collection whose context has only the dots of the copied members."""
         rows, removed, derived = self.trees
         empty = indexed.without_content(self.role, 0, 0)
         progress = Progress(dict(self.vector))
@@ -288,7 +305,11 @@ class Growing(NamedTuple):
 
 
 def placed(body: IndexedCollection, others: Sequence[Sibling], progress: Progress) -> IndexedCollection:
-    """The record of the target, from what its step has added to the body. It reads no page."""
+    """Returns the record of a copy's target: the staged members `body`, with the versions `others` and the context that the
+    publishing step has made.
+
+    This reads no page.
+    """
     totals = body.totals.after(others, ())
     state = indexed.following(body, body.rows, tuple(others), totals, progress, Revisions(), body.removed, body.derived)
     state.is_placed = True

@@ -73,7 +73,7 @@ Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`,
 
 
 class Covered(Context, frozen=True):
-    """A context that has seen only some versions, and not those that their actors wrote before."""
+    """Is the context of a write that replaces exactly some versions, and not the earlier versions of their actors."""
 
     names: tuple[bytes, ...] = ()  # the members that they belong to
 
@@ -82,7 +82,7 @@ _NOTHING_COVERED = Covered()
 
 
 def covering(versions: Collection[Sibling]) -> Covered:
-    """The context that covers exactly these versions."""
+    """Returns the context of a write that replaces exactly these versions."""
     if not versions:
         return _NOTHING_COVERED
     delta = delta_of([], versions)
@@ -90,7 +90,9 @@ def covering(versions: Collection[Sibling]) -> Covered:
 
 
 def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
-    """A write of new versions, whose dots are in ascending order, in the place of some."""
+    """Returns the delta of a write that adds the versions `new`, and removes the versions `replaced`. The dots of `new` must
+    ascend.
+    """
     # hot path
     names = []
     covered = []
@@ -104,7 +106,9 @@ def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
 
 
 def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Covered, generic: Join) -> bytes:
-    """The state after a write of new versions, whose dots are in ascending order, in the place of the covered ones."""
+    """Returns the collection after a write that adds the versions `new`, and removes the versions `covered`. The dots of
+    `new` must ascend.
+    """
     return after_delta(state, Delta(list(covered.names), covered.cloud, list(new)), generic)
 
 
@@ -120,8 +124,12 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 
 
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
-    """The state after a row of a chunk (`collection_sync.as_sent`), if that is a delta which was made from this state, and
-    leaves nothing that could hide a write (V5)."""
+    """Applies a write from a peer to the collection, if `record` is a delta that was made from exactly this state.
+
+    `base` and `record` are as `collection_sync.as_sent` has made them. Returns None if the caller has to merge in the general
+    way: the delta does not fit, is long or damaged, the state lacks changes, or the result has something that could hide a
+    write (V5).
+    """
     # hot path
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
         return None
@@ -147,7 +155,10 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """The join of a state and a delta; None if it has no members, or too many other versions."""
+    """Applies a delta to a large collection, touching only the members that the delta names, and returns the new state.
+
+    Returns None if the result cannot stay indexed, because it has no members, or too many other versions.
+    """
     # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
         return after
@@ -198,7 +209,10 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 def _bodies_after(
     state: IndexedCollection, names: Sequence[bytes], added: Sequence[Sibling], covered: Set[Dot]
 ) -> list[IndexedCollection]:
-    """Those that still have members. A delta does not say of which type its names are, so each body looks for all."""
+    """Applies a delta to a key with several types, and returns one collection for each type that still has members.
+
+    A delta does not say to which type its `names` belong, so each type looks for all of them.
+    """
     bodies = {body.content_type: body for body in bodies_of(state)}
     after = []
     for role in ROW_TYPES:
@@ -219,8 +233,11 @@ def _bodies_after(
 
 
 def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """`with_delta` for what most commands write: the next few versions of their actors, each about one member, which cover only
-    versions that the state has of these members. None for any other delta."""
+    """Applies a small, ordinary delta to a large collection, and returns the new state. Returns None for any other delta.
+
+    This is the fast path of `with_delta`, for what most commands write. Each new version must be the next one of its actor,
+    and be about one member. The delta may replace only versions that the state has of these members.
+    """
     # hot path
     covered = delta.covered
     before = state.progress
@@ -297,7 +314,12 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
-    """For a delta whose changes are the next ones of their actors, and cover only what the state has seen. Most are."""
+    """Returns the effects of a delta that arrives in order: the new progress, its changes, the versions to add, and the dots
+    to remove.
+
+    Returns None unless the delta's changes are the next ones of their actors, and replace only what the state has seen. Most
+    deltas do.
+    """
     # hot path
     if before.cloud or before.missing or delta.repeated or not delta.siblings:
         return None
@@ -327,7 +349,10 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
-    """A state that has seen a version has it, or has covered it. Or else it has the dot with another content, and keeps both."""
+    """Returns whether the state has a different version with the same dot. The state then keeps both versions.
+
+    Unless the dot belongs to a session, this counts an alarm.
+    """
     mine = state.versions_beside(version)
     if version in mine or version.dot not in dots_in(mine):
         return False
@@ -340,7 +365,11 @@ def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
 
 
 def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
-    """The versions of a member after a change. Those that go are added to `removed`."""
+    """Returns the sorted versions of one member after a change: the versions `new`, and those of `mine` whose dots are not
+    `covered`.
+
+    The covered versions are appended to `removed`.
+    """
     # hot path
     left = [*new]
     for each in mine:
@@ -356,7 +385,12 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
 def _rows_after(
     state: IndexedCollection, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
 ) -> tuple[Rows, _Changed]:
-    """It first assumes that the change covers all versions of its members, as most do, and then puts the others back."""
+    """Returns the tree of rows after adding the versions `new` and removing the `covered` versions of the members `names`.
+
+    It also returns the changed members that other trees may need, with their versions before and after. Removed versions are
+    appended to `removed`. It first assumes that the change replaces all versions of its members, as most do, and then puts
+    the survivors back.
+    """
     # hot path
     by_name: dict[bytes, Row] = dict.fromkeys(names, ())
     for each in new:
@@ -390,7 +424,11 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
 
 
 def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) -> Tree | None:
-    """The derived tree of the next state. It completes the totals of that."""
+    """Returns the collection's second index (by score, expiry or consumer) after the members have changed, or None if it
+    needs none.
+
+    It also updates the first and the last expiry in `totals`, which belong to the new state.
+    """
     # hot path
     index = state.derived
     derivation = DERIVATIONS[state.content_type]
@@ -420,7 +458,10 @@ def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) 
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
-    """The missing changes after a delta: those of which it has only the dot, and that had not come before."""
+    """Returns the dots of the changes whose effects a state lacks after it has merged a delta.
+
+    The delta adds the unseen dots that it only mentions, and removes `changes`, which it carries completely.
+    """
     incomplete = [dot for dot in (*delta.covered, *delta.repeated) if not before.has_seen(dot)]
     if not incomplete and not before.missing:
         return before.missing

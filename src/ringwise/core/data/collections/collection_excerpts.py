@@ -31,7 +31,11 @@ SEARCHED_MAX = 32  # fields: about a page
 
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
-    """If the state has none of these members, another one is added, so that the reader learns the type."""
+    """Returns an encoded excerpt of the collection: its context, and the versions of only the members `names`.
+
+    If the collection has none of these members, or has absent fields, a living member is added, so that the reader learns
+    that the key exists, and its type.
+    """
     versions = state.versions_of(names)
     asked = names
     if len(versions) == len(state.others) and state.rows:
@@ -45,7 +49,7 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
 
 
 def shows_type(state: IndexedCollection) -> bool:
-    """Whether a reader that has only an excerpt sees the key for as long as it exists."""
+    """Returns whether an excerpt is enough to show a reader the type of the key, for as long as the key exists."""
     if state.bodies or not all(map(_is_of_any_type, state.others)):
         return False  # the newest member decides which type is shown
     return not _has_absent_fields(state) or _lasting_field(state) is not None
@@ -56,12 +60,12 @@ def _is_of_any_type(version: Sibling) -> bool:
 
 
 def _has_absent_fields(state: IndexedCollection) -> bool:
-    """Now or later, beside some that exist."""
+    """Returns whether some fields of the collection are removed while others are not, or whether any field has an expiry."""
     return state.expiries is not None or 0 < state.removed.size < state.rows.size
 
 
 def _lasting_field(state: IndexedCollection) -> bytes | None:
-    """One that no other outlives, if that is soon found."""
+    """Returns the name of a field that lives at least as long as all others, or None if a short search finds none."""
     if state.expiries is not None and state.has_only_expiring_fields:
         return next(state.expiries.names_from(state.expiries.size - 1))
     for name, row in islice(state.rows.items(), SEARCHED_MAX):
@@ -79,8 +83,13 @@ def is_excerpt(record: bytes) -> bool:
 
 
 def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
-    """A record after a write that found these members as it wants them. It is sent with their versions, or with the information
-    that there are none, so that as many owners have them as the write needs. The store keeps `unconfirmed`."""
+    """Returns the record of a write that has changed nothing, because the members `names` already were as the write wanted
+    them.
+
+    The result carries a *confirmation* for the other owners: the versions of these members, or an excerpt that shows that
+    there are none. So as many owners have that state as the write's level needs. The store keeps the record without the
+    confirmation. A small record is returned unchanged.
+    """
     state = as_indexed(record)
     if state is None or not names:
         return record
@@ -92,8 +101,11 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
-    """Whether a record differs from an excerpt in contributions alone. These need no other changes: of each actor, the last one
-    counts, which has the sum of all."""
+    """Returns whether a large collection differs from an excerpt only in increments.
+
+    An increment can be merged without earlier changes, because the last increment of each actor has the sum of all its
+    increments.
+    """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)
     if indexed is None:
@@ -103,8 +115,10 @@ def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
 
 
 def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
-    """The join of a record and an excerpt. If the record is no indexed collection, this is an excerpt, too: nothing is known of
-    other members."""
+    """Merges an excerpt, which has only some members, into a record.
+
+    If the record is no large collection, the result is an excerpt, too, because nothing is known of the other members.
+    """
     indexed = as_indexed(record)
     if indexed is not None:
         delta = delta_from_excerpt(record, excerpt)
@@ -115,7 +129,9 @@ def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
 
 
 def delta_from_excerpt(record: bytes, excerpt: bytes) -> bytes:
-    """What an excerpt has that a record lacks, as a delta; b"" if the record lacks nothing."""
+    """Returns a delta with the additions and removals that the excerpt has and the record lacks, or b"" if a large collection
+    lacks nothing.
+    """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)
     siblings = theirs.state.siblings

@@ -43,7 +43,11 @@ MISSING_MAX = 10_000  # changes that the context of one client adds
 
 
 def merge(a: bytes, b: bytes, generic: Join) -> bytes:
-    """The join of two records, one of which is a delta, an excerpt or a collection. Raises RecordDamaged."""
+    """Merges two records of which at least one is a collection, a delta or an excerpt. Raises RecordDamaged if a record is
+    damaged.
+
+    `generic` merges two decoded states. Where possible, it gets only the members that differ.
+    """
     if type(a) is IndexedCollection and deltas.is_delta(b):  # as each write comes to the other owners
         return after_delta(a, deltas.decode_delta(b), generic, b)
     # An excerpt comes second, also beside a delta. As a state, it would say that all other members were removed.
@@ -75,7 +79,10 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
-    """The join by the revisions that one state lacks; None if the other one does not remember them."""
+    """Merges two collections by applying the recent deltas that one of them remembers, and the other lacks.
+
+    Returns None if neither remembers all deltas that the other lacks.
+    """
     if (last := theirs.revisions.last) is not None and last.base == mine[:CHECKSUM_BYTES]:
         return theirs  # the usual case: one revision ahead
     if mine.progress == theirs.progress:
@@ -92,7 +99,10 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
 
 
 def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
-    """The join of the members that differ."""
+    """Merges two large collections by comparing their trees, and merging only the members that differ.
+
+    If they have different types, or very different sizes, it instead finds the members of one that the other has seen.
+    """
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
     is_shared = share_a_type(mine, theirs)
@@ -112,7 +122,10 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
-    """A small state has mostly seen few of the members, or has deleted nearly all."""
+    """Merges a small state into a large collection, by finding the members of `large` that `small` has seen.
+
+    Usually these are very few, or nearly all, as after a deletion. Only the smaller side is decoded.
+    """
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
         return _merge_some(large, [*few, *large.others], small, missing, generic)
@@ -120,14 +133,19 @@ def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collecti
 
 
 def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[Sibling]) -> Record:
-    """A state with only the members that another one has not seen, or has, too. It has the same join with that one."""
+    """Returns the collection as a decoded record with only the members that can survive a merge with another state.
+
+    These are the members that the other state has not seen, `unseen`, and those that it also has among `theirs`.
+    """
     return state.with_siblings(list({*unseen, *state.others, *filter(state.has_version, theirs)}))
 
 
 def _merge_some(
     mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
 ) -> bytes:
-    """The join, if it leaves all versions of a state as they are, but for some."""
+    """Merges `theirs` into a large collection, given that only its versions `some` can be affected. All other members stay as
+    they are.
+    """
     before = set(some)
     joined = generic(mine.with_siblings(some), theirs)
     head = StateHead(joined.vector, joined.cloud, sorted(missing), joined.world, joined.partial)
@@ -146,7 +164,9 @@ def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) ->
 
 
 def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSet, generic: Join) -> bytes:
-    """The state after a write of new versions in the place of those that a client has seen (V1)."""
+    """Returns the collection after a write with a client's context: the versions `new` replace all versions that `client` has
+    seen (V1).
+    """
     seen = Seen.by(client)
     dots = DotSet(state)
     few, are_left = sift(state, seen)
@@ -163,8 +183,10 @@ def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSe
 
 
 def missing_after(record: bytes, state: IndexedCollection | Record, client: DotSet) -> set[Dot]:
-    """The missing changes of a record once it has also seen the dots of a client, which may have read them elsewhere. `state`
-    is the record, if it is an indexed collection."""
+    """Returns the dots of the changes whose effects a record lacks once it has taken over the context of a client.
+
+    The client may have read those changes at another node. `state` is the indexed or decoded form of `record`.
+    """
     if isinstance(state, Record):
         if not deltas.is_delta(record):
             return set()  # only collections know what they miss; other records are always compared and sent as a whole

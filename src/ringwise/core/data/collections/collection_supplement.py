@@ -21,9 +21,8 @@ from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, with_trees
 from ringwise.core.data.record import COUNT_AT, PIECE, SUPPLEMENT, Dot, Record, Sibling, dots_in
 
-DELTA_VERSIONS_MAX = (
-    20_000  # to sort more in one call would hold the event loop, so a collection of such a size is built anew
-)
+# Sorting more versions in one call would hold the event loop, so a collection with more changes is built anew.
+DELTA_VERSIONS_MAX = 20_000
 
 
 class StateHead(msgspec.Struct, array_like=True, frozen=True):
@@ -51,7 +50,11 @@ _siblings = msgspec.msgpack.Decoder(list[Sibling])
 
 
 def supplement(state: IndexedCollection, reader: Progress) -> bytes:
-    """What a reader with this progress lacks of a state."""
+    """Encodes what a reader with this progress lacks of a collection.
+
+    That is the versions that the reader has not seen, and only the dots of the other versions, from which it learns what was
+    removed.
+    """
     alive: dict[bytes, list[int]] = {}
     new: list[Sibling] = []
     for each in state.versions():
@@ -64,8 +67,10 @@ def supplement(state: IndexedCollection, reader: Progress) -> bytes:
 
 
 def merge_supplement(record: bytes, supplement: bytes) -> bytes:
-    """The join of the reader's record and the state that a supplement stands for. Since the reader has asked, its record may have
-    seen more, but not less."""
+    """Merges a supplement, which has what a reader lacked of another owner's collection, into the reader's record.
+
+    The record may have seen more since the reader has asked for the supplement, but not less.
+    """
     theirs = _decoder.decode(memoryview(supplement)[COUNT_AT:])
     head = theirs.head
     alive = {actor: set(counters) for actor, counters in theirs.alive.items()}
@@ -93,7 +98,10 @@ def merge_supplement(record: bytes, supplement: bytes) -> bytes:
 def with_versions(
     state: IndexedCollection | Record, added: list[Sibling], lost: set[Sibling], head: StateHead
 ) -> bytes:
-    """The result of a join, from what it changes of one state. It has no revisions, because no delta leads to it."""
+    """Returns the state with the versions `added`, without the versions `lost`, and with the context `head`.
+
+    The result remembers no recent deltas, because no delta leads to it.
+    """
     if isinstance(state, IndexedCollection) and len(added) + len(lost) <= max(
         DELTA_VERSIONS_MAX, state.count_rows() // 2
     ):

@@ -38,7 +38,7 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 from ringwise.core.data.types.stream_rows import ENTRIES, HEAD
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
-RECORD_BYTES_MAX = 62 * 1024 * 1024  # of one that is sent whole: it has to fit into a frame
+RECORD_BYTES_MAX = 62 * 1024 * 1024  # A record that is sent whole has to fit into a frame.
 REVISIONS_SENT_MAX = 256  # of a collection on the disk: the reader may have to read three pages for each
 
 
@@ -67,9 +67,9 @@ _question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames | AboutPages)
 
 
 def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
-    """The question of a reader with this record to other owners, about all members or some.
+    """Returns the question with which a reader asks other owners what its `record` lacks, of all members or only of `names`.
 
-    It begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
+    The question begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
     """
     checksum = record[:CHECKSUM_BYTES]
     if isinstance(record, IndexedCollection) and (
@@ -92,7 +92,10 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
 
 
 def _is_cold_and_small(state: IndexedCollection) -> bool:
-    """Other owners then hardly ever differ, and have little to send if they do. So a digest of members would not pay."""
+    """Returns whether the collection is small enough to be sent whole, and remembers no recent changes.
+
+    Other owners then hardly ever differ, and have little to send if they do. So a digest of single members would not pay.
+    """
     return state.encoded_size <= SENT_WHOLE_MAX and not state.revisions.size
 
 
@@ -101,7 +104,11 @@ def _digest(versions: Iterable[Sibling]) -> bytes:
 
 
 def answer(record: bytes, question: bytes) -> bytes | None:
-    """What an owner with this record answers to a question; None if the reader lacks nothing."""
+    """Returns what an owner with this record sends in reply to a reader's question, or None if the reader lacks nothing.
+
+    The reply is the record, a delta, a patch, an excerpt, a head with its pages, or a stub from which the reader fetches the
+    rest.
+    """
     if record[CHECKSUM] == question[CHECKSUM]:
         return None
     if not isinstance(record, IndexedCollection):
@@ -130,7 +137,7 @@ def _with_all_pages(state: IndexedCollection) -> bytes:
 
 
 def progress_in(question: bytes) -> Progress:
-    """The progress in a question about all members; an empty one if the reader has no large collection."""
+    """Returns the reader's progress from a question about all members. For any other question, it returns an empty progress."""
     if len(question) > CHECKSUM_BYTES:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
         if isinstance(content, AboutAll):
@@ -150,13 +157,18 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Whether two different states have the same changes. Only the collection of removed members causes that (V8). A repair
-    then merges the complete states."""
+    """Returns whether a reader that includes this state has exactly the same changes, although its checksum differs.
+
+    Only the collection of removed members causes that (V8). A repair then merges the complete states.
+    """
     return state.progress.includes(reader) and not reader.missing and not state.progress.missing
 
 
 def encoded_or_stub(record: bytes) -> bytes:
-    """A record as it is sent to a peer whose own record is not known."""
+    """Returns the record as it is sent to a peer whose own copy is unknown.
+
+    A collection that is too large to send whole, or is unreadable, goes as a stub, from which the peer fetches what it lacks.
+    """
     if not isinstance(record, IndexedCollection):
         return record
     if record.encoded_size <= SENT_WHOLE_MAX:
@@ -191,20 +203,29 @@ def stub(state: IndexedCollection) -> bytes:
 
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
-    """What a step has added to the body of a copy."""
+    """Returns the versions and the context that the publishing step of a large copy has added to its staged members, from the
+    step's stub (V11).
+    """
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     return content.others, Progress.of(content, content.missing)
 
 
 def head_in(stub: bytes) -> bytes:
-    """A record without members, which has the context and the greatest stamp of the stub's state."""
+    """Returns a record without members that has the context and the greatest stamp of the collection for which the stub
+    stands.
+    """
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     tombstone = Sibling(*content.last, content.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")
     return records.encode(records.Record(content.vector, content.cloud, [tombstone]))
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
-    """Whether a write has only the stub of its state: the owners have staged that, or it would not fit into a frame."""
+    """Returns whether a write must be sent as a stub, because no delta leads from the checksum `base` to `state`, and the
+    state cannot go whole.
+
+    A state cannot go whole if the owners have staged it as a copy, or if it would not fit into a frame. The function first
+    tries to give the state a delta from the earlier record `before`.
+    """
     bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
 
@@ -220,8 +241,10 @@ def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
 
 
 def summary(record: bytes) -> bytes:
-    """For people: a large collection as a plain value that says what it is, with its context. Other records are returned as they
-    are."""
+    """Returns a large collection as a record for display, with its context and a plain value such as "a set of 100,000".
+
+    Other records are returned whole.
+    """
     state = collection_in(record)
     record = encoded_or_stub(state if state is not None and is_worth_ranges(state) else record)
     if not is_stub(record):
@@ -232,7 +255,7 @@ def summary(record: bytes) -> bytes:
 
 
 def has_all(record: bytes, stub: bytes) -> bool:
-    """Whether a record has all changes of the state that a stub stands for."""
+    """Returns whether the record already has all changes of the collection for which the stub stands."""
     if record[:CHECKSUM_BYTES] == stub[:CHECKSUM_BYTES]:
         return True
     indexed = collection_in(record) or as_indexed(record)
@@ -241,14 +264,20 @@ def has_all(record: bytes, stub: bytes) -> bool:
 
 
 def lacks_only_drops(record: bytes, reply: bytes) -> bool:
-    """Whether a record has all changes of a stub's state, while removed members are being collected. Owners drop these one
-    after another and without a dot (V8), so their checksums differ, but they show the same."""
+    """Returns whether `reply` is a stub whose changes the record all has, while the record still has traces of removed
+    members.
+
+    Owners collect these traces one after another, and without a dot (V8). So their checksums may differ, but they show the
+    same members.
+    """
     return type(record) is IndexedCollection and record.removed.size > 0 and is_stub(reply) and has_all(record, reply)
 
 
 def continues(stub: bytes, record: bytes) -> bool:
-    """Whether the state that a stub stands for has seen all that a record has. If not, the collection may have been deleted, and
-    built anew."""
+    """Returns whether the collection for which the stub stands has all changes of `record`, which must be a large collection.
+
+    If not, the collection may have been deleted and built anew.
+    """
     indexed = as_indexed(record)
     return indexed is not None and progress_of(stub).includes(indexed.progress)
 
@@ -263,7 +292,7 @@ def is_stub(record: bytes) -> bool:
 
 
 def select_members(record: bytes, names: Collection[bytes]) -> bytes:
-    """A large collection with only these members; any other record as it is."""
+    """Returns a large collection as a record with only the members `names`. Any other record is returned unchanged."""
     state = as_indexed(record)
     if state is None:
         return record
@@ -271,7 +300,12 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
-    """The record, so that `as_sent` needs no page of it: the end of a turn is too late to raise PageUnreadable."""
+    """Returns the record in a form that `as_sent` can send without reading any page. If no delta leads from `base`, it is
+    encoded now.
+
+    Raises PageUnreadable now, because the end of a turn would be too late for that error. `before` is an earlier record, from
+    which a delta may be computed.
+    """
     # hot path
     if type(record) is not IndexedCollection:
         return record.encoded() if type(record) is records.LargeRegister else record
@@ -288,7 +322,12 @@ def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
 
 
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
-    """(base, record) in a chunk: the complete state, or the changes since the base, which then has one more byte."""
+    """Returns the base and the bytes with which a write is sent to other owners. `base` is the checksum of the state before
+    the write.
+
+    If possible, the bytes are only the changes since the base, or a stub. The returned base then has one more byte. Otherwise
+    they are the complete state.
+    """
     if not isinstance(record, IndexedCollection):
         patch = patches.since(base, record) if type(record) is LargeString else None
         return (base, record) if patch is None else (base + b"\1", patch)
@@ -311,7 +350,11 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
 
 
 def changes_since(base: bytes, record: bytes) -> list[bytes] | None:
-    """The deltas from the state with the checksum `base` to this one, and the confirmation; None if they are not known."""
+    """Returns the deltas or patches that lead from the state with the checksum `base` to `record`, or None if the record does
+    not remember them.
+
+    If the record has a delta that confirms unchanged members, that delta comes last.
+    """
     if type(record) is LargeString:
         return None if (patch := patches.since(base, record)) is None else [patch] * (record[:CHECKSUM_BYTES] != base)
     if not isinstance(record, IndexedCollection):

@@ -16,7 +16,7 @@ from ringwise.core.data.collections.tree import Tree
 
 
 def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
-    """The count and the hash of the entries before a key; of all for None."""
+    """Returns the number and the combined hash of the entries that sort before `key`, or of all entries if `key` is None."""
     if key is None:
         return tree.size, hash_of(tree.root)
     page = tree.root
@@ -32,7 +32,9 @@ def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
 
 
 def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
-    """Those that only one tree has, or that have different values, in ascending order."""
+    """Yields, in ascending order, the keys that only one tree has, or that have different values. Equal pages are skipped
+    unread.
+    """
     mine = _Cursor(one)
     theirs = _Cursor(other)
     while True:
@@ -47,7 +49,7 @@ def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
 
 
 class _Cursor:
-    """What is left of a tree, the first at the end of each list."""
+    """Keeps the part of a tree that a comparison has not yet visited. The next entry or page is at the end of its list."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -58,7 +60,7 @@ class _Cursor:
         return hash_of(self.pages[-1][0]) if self.pages else None
 
     def height(self) -> int:
-        """Of the page that comes next; -1 if none does."""
+        """Returns the height of the next page, which is 0 for a leaf. Returns -1 if entries come first, or no page is left."""
         return self.pages[-1][1] if self.pages and not self.entries else -1
 
     def descend(self) -> None:
@@ -70,7 +72,10 @@ class _Cursor:
 
 
 def _differing_entries(mine: list[tuple[bytes, bytes]], theirs: list[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """Takes entries until one list is used up. If one is empty from the start, its tree has ended."""
+    """Pops entries from both descending lists until one list is used up, and yields the keys in which they differ.
+
+    If one list is empty from the start, its tree has ended, and all keys of the other list are yielded.
+    """
     if not (mine and theirs):
         while rest := mine or theirs:
             yield rest.pop()[0]

@@ -21,9 +21,8 @@ from ringwise.core.hybrid_clock import stamp_at
 
 LONG_BYTES = 256 * 1024  # of a delta that takes too long for the event loop of another owner
 REVISION_BYTES = 700  # of memory for a revision, beside its delta
-REVISIONS_SHARE = (
-    3  # revisions take at most this part of the versions' size: the complete state costs little more to send
-)
+# Revisions take at most this part of the versions' size. Beyond that, the complete state costs little more to send.
+REVISIONS_SHARE = 3
 REVISIONS_BYTES_MIN = 4096
 REVISIONS_BYTES_MAX = 3 * 1024 * 1024
 # However small a collection is, it keeps so much of its latest revisions: their changes may still be on their way.
@@ -48,7 +47,7 @@ def encode_delta(delta: Delta) -> bytes:
 
 
 def decode_delta(record: bytes) -> Delta:
-    """Raises RecordDamaged."""
+    """Decodes a delta. Raises RecordDamaged if its checksum does not match."""
     # hot path
     if xxh3_64_digest(record[_BODY]) != record[CHECKSUM]:
         raise RecordDamaged("its checksum does not match")
@@ -64,10 +63,10 @@ def is_first_form(record: bytes) -> bool:
 
 
 def from_first_form(record: bytes, has_base: bool) -> bytes:
-    """A delta from the log of release 0f4377a, in today's form. Raises one of `UNDECODABLE`.
+    """Converts a delta from the log of release 0f4377a to today's form. Raises one of `UNDECODABLE` if it is damaged.
 
-    That form does not say which changes are complete in it. For a node that has the state from which the delta was made
-    (`has_base`), all are. Any other node counts those as missing that have left only their dots.
+    The old form does not say which changes it carries completely. For a node that has the state from which the delta was made
+    (`has_base`), all are complete. Any other node counts a change as missing if the delta has only its dot.
     """
     names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
     if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
@@ -78,12 +77,15 @@ def from_first_form(record: bytes, has_base: bool) -> bytes:
 
 
 def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:
-    """A delta with versions that their owners have already sent, without all that they covered."""
+    """Encodes a delta that sends existing versions again, without the versions that they had replaced.
+
+    The delta can also remove the versions `covered`, which belong to the members `names`.
+    """
     return encode_delta(Delta(list(names), list(covered), siblings, repeated=[each.dot for each in siblings]))
 
 
 def as_partial_state(delta: bytes) -> bytes:
-    """A delta as a state that has seen nothing else, and is marked as a part."""
+    """Converts a delta to an ordinary record that has seen only the delta's dots, and is flagged as partial."""
     content = decode_delta(delta)
     dots = DotSet()
     dots.add(content.dots())
@@ -95,7 +97,7 @@ def combine_encoded(deltas: Sequence[bytes]) -> bytes:
 
 
 def combine(deltas: Iterable[Delta]) -> bytes:
-    """One delta with the effects of several, in any order."""
+    """Encodes one delta that has the effects of several deltas, which may come in any order."""
     names: set[bytes] = set()
     covered: set[Dot] = set()
     complete: set[Dot] = set()
@@ -116,7 +118,7 @@ def combine(deltas: Iterable[Delta]) -> bytes:
 
 
 class Revision(msgspec.Struct, frozen=True, gc=False):
-    """How a state was made from the one before."""
+    """Records the delta that made a state of a collection from the previous state."""
 
     base: bytes  # the checksum of the state before
     progress: Progress  # of the state before
@@ -126,9 +128,9 @@ class Revision(msgspec.Struct, frozen=True, gc=False):
 
 
 class Revisions(msgspec.Struct, gc=False):
-    """The last revisions that led to a state.
+    """Has the last deltas that led to a state of a collection, oldest first.
 
-    The revisions of the next state are these and one more. Both use the same list, and each knows where its own part ends.
+    The next state has these revisions and one more. Both states share one list, and each knows where its own part ends.
     """
 
     _all: list[Revision] = []
@@ -137,7 +139,9 @@ class Revisions(msgspec.Struct, gc=False):
     _size_max: int = 0  # beyond it, the first ones are dropped
 
     def and_then(self, revision: Revision, versions_size: int) -> Revisions:
-        """These revisions and one more, of a collection of this size."""
+        """Returns these revisions followed by a new revision. The oldest are dropped if all would be too large for a
+        collection of `versions_size` bytes.
+        """
         # hot path
         revisions = self._all
         size = self.size + len(revision.delta) + REVISION_BYTES
@@ -149,7 +153,7 @@ class Revisions(msgspec.Struct, gc=False):
         return Revisions(revisions, self._end + 1, size, self._size_max)
 
     def within(self, size_max: int) -> Revisions:
-        """The latest ones that fit into so many bytes of memory."""
+        """Returns the latest revisions that together fit into `size_max` bytes of memory."""
         first = 0
         size = self.size
         while size > size_max:
@@ -170,16 +174,19 @@ class Revisions(msgspec.Struct, gc=False):
         return map(self._all.__getitem__, reversed(range(self._end)))
 
     def after(self, checksum: bytes) -> list[Revision] | None:
-        """The revisions since the state with this checksum; None if it is not among them. The search begins at the latest."""
+        """Returns the revisions since the state with this checksum, or None if no remembered revision was made from that
+        state.
+        """
         for at in range(self._end - 1, -1, -1):
             if self._all[at].base == checksum:
                 return self._all[at : self._end]
         return None
 
     def missed_by(self, reader: Progress) -> list[Revision] | None:
-        """The revisions with changes that the reader lacks; None if it lacks changes from before the first revision.
+        """Returns the revisions whose changes the reader lacks, or None if it also lacks changes from before the oldest
+        revision.
 
-        The progress of a state includes that of all states before it. So a binary search finds the latest state that the reader
+        The progress of a state includes that of all earlier states. So a binary search finds the latest state that the reader
         includes.
         """
         revisions = self._all
@@ -201,7 +208,11 @@ class Revisions(msgspec.Struct, gc=False):
 
 
 def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
-    """Drops so many of the first ones that there is room for several more."""
+    """Drops the oldest revisions from the list until there is room for several more, and returns the rest.
+
+    `size` is the memory of the list. The limit depends on `versions_size`, the bytes of the collection. Very recent revisions
+    stay.
+    """
     size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
     dropped = 0
     recent = revisions[-1].totals.stamp - RECENT_STAMPS

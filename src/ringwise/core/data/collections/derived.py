@@ -26,6 +26,8 @@ Entry: TypeAlias = tuple[bytes, bytes]  # a key and its value
 
 
 class Derivation(NamedTuple):
+    """Says how the entries of a collection's second index follow from its rows."""
+
     tree: type[Tree]
     entry_of: Callable[[bytes, Row], Entry | None]  # for a name and its versions, of which it has some
 
@@ -34,7 +36,10 @@ class Derivation(NamedTuple):
         return self.tree.of_sorted(*columns_of(filter(None, entries)), snapshot)
 
     def changes(self, changed: Iterable[tuple[bytes, Row, Row]]) -> dict[bytes, bytes | None]:
-        """For `Tree.with_entries`, from members with their versions before and after."""
+        """Returns the entries of the second index that must change, as `Tree.with_entries` takes them: None removes a key.
+
+        `changed` has the name of each changed member, and its versions before and after.
+        """
         # hot path
         entries: dict[bytes, bytes | None] = {}
         entry_of = self.entry_of

@@ -19,7 +19,11 @@ WHOLE_BYTES_MAX = 32 * 1024 * 1024  # unless that is larger than this
 
 
 def bridge(before: bytes, after: bytes) -> None:
-    """Gives a large state one revision that leads to it from an earlier one, if its own do not reach back so far."""
+    """Computes the delta from `before` to the large collection `after`, and stores it in `after` as its only revision.
+
+    So the write can be sent as a delta. Nothing happens if `after` already remembers the way from `before`, does not continue
+    that collection, or is cheaper to send whole.
+    """
     if type(before) is not IndexedCollection or type(after) is not IndexedCollection or not is_worth_ranges(after):
         return
     if before == after or after.is_placed or after.revisions.after(before[CHECKSUM]) is not None:
@@ -38,7 +42,11 @@ def bridge(before: bytes, after: bytes) -> None:
 
 
 def difference(state: IndexedCollection, record: bytes) -> Delta:
-    """The delta whose join with the record is that of the state. It reads only the pages that the two do not share."""
+    """Returns a delta with all that `state` has and `record` lacks. Merging the delta into the record equals merging the
+    whole state.
+
+    It reads only the pages that the two do not share.
+    """
     other = as_indexed(record) or records.unpack(record)
     mine = state.progress
     theirs = Progress.of(other)
@@ -61,7 +69,11 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
 def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
-    """Part by part: versions of the state among which are all that the other has not seen, and those that only the other has."""
+    """Yields the differences of two states in portions, each as a pair of collections of versions.
+
+    The first of each pair has versions of `state`, which together include all that `other` has not seen. The second has
+    versions that only `other` has.
+    """
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)
         for here, there in slices.paced(rows):

@@ -42,7 +42,10 @@ GUESSES_MAX = 16  # of the members that were written last
 
 
 class Ended(Struct, frozen=True):
-    """Takes the versions that do not count any more. All three are stamps."""
+    """Is a sieve that selects the versions of members that a deletion or an expiry of the key has ended.
+
+    All three fields are stamps: of the last `DEL`, of the last expiry, and of the cut before which increments do not count.
+    """
 
     deleted: int
     expired: int = 0
@@ -71,9 +74,10 @@ EVERY_MEMBER = Ended(1 << 64)
 
 
 class Bulk(Sibling, frozen=True, gc=False):
-    """Among the versions that a write replaces, it stands for all those of a collection that a sieve takes.
+    """Is a placeholder among the versions that a write replaces. It stands for all members of a large collection that its
+    sieve selects.
 
-    With EVERY_MEMBER, it stands for the members of one type. Any other sieve takes members of all types.
+    With EVERY_MEMBER, it stands for all members of one type. Any other sieve selects members of all types.
     """
 
     role: str  # the content type of that collection
@@ -85,7 +89,12 @@ class Bulk(Sibling, frozen=True, gc=False):
 
 
 def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Members:
-    """The `Fields` of a kind, or the `Members` of a set, where `of_rows` does not give them. Raises Unpurged."""
+    """Returns a view of the living members of a large collection in which some members have ended, or whose key also has
+    another type.
+
+    The view is a `Fields` of this kind, or the `Members` of a set if `kind` is None. Raises Unpurged if both the ended and
+    the living members are too many for memory.
+    """
     if (role := kind.entry if kind else MEMBER) not in state.by_type:
         return _listed(kind, beside_members(state), wall_ms)
     ended = Ended.at(state, wall_ms)
@@ -112,7 +121,7 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
     members = (Fields if kind else Members).of_rows(rest, wall_ms)
     assert members is not None
     members.obsolete = [*members.obsolete, *few, *(each for each in state.others if each not in rest.others)]
-    # they must stay
+    # The member tombstones that ask for a purge must stay.
     members.tombstones = [each for each in members.tombstones if each not in replaced_types(state).values()]
     members.cut = ended.cut if kind else 0
     return members
@@ -137,17 +146,21 @@ def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
 
 
 def note_purged(state: IndexedCollection, ended: Ended) -> None:
-    """The sieve takes nothing of this new state, so no command has to read all pages to find that out."""
+    """Notes in the totals of a freshly purged collection that it has no ended members, so that no command reads all pages to
+    find that out.
+    """
     _raise_limits(state.totals, ended.deleted, ended.cut)
 
 
 def beside_members(state: IndexedCollection) -> list[Sibling]:
-    """All versions, for a command on another type."""
+    """Returns the versions of a large collection with one placeholder instead of the members of each type, for a command on
+    another type.
+    """
     return [*state.others, *(Bulk.of(each) for each in state.by_type.values() if each.rows.size)]
 
 
 def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
-    """Whether a member of its first type shows a version that was written after this one of another type."""
+    """Returns whether the collection's first type has a visible member that is newer than `rival`, a version of another type."""
     body = state.by_type[state.content_type]
     if body.totals.stamp < rival.stamp:
         return False
@@ -161,9 +174,10 @@ def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """The newest version that the members of one body show, or one that is newer than all else in the key.
+    """Returns the newest visible version among the members of `body`, which is one type of the key, or None if it has none.
 
-    Unless a likely member has such a version, it reads all pages of the body, once.
+    It may instead return any visible version that is newer than all other types of the key. Unless a quick guess finds such a
+    version, it reads all pages of the body, once.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
     stamps += [each.stamp for each in state.others if each.content_type not in (MEMBER_TOMBSTONE, EXPIRY)]
@@ -186,7 +200,10 @@ class _Newest(NamedTuple):
 def _newest_in(
     state: IndexedCollection, body: IndexedCollection, rows: Iterable[Row], enough: int, wall_ms: int
 ) -> _Newest:
-    """The newest version that these rows show, or the first one with a stamp above `enough`."""
+    """Returns the newest visible version in these rows, and whether its stamp exceeds `enough`.
+
+    The search stops at the first version whose stamp exceeds `enough`.
+    """
     newest = None
     for each in _shown(state, body.kind, rows, wall_ms):
         newest = each if newest is None else max(newest, each, key=age_key)
@@ -198,7 +215,11 @@ def _newest_in(
 
 
 def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterator[Row]:
-    """The row that was found last, those of recent writes, and both ends. So a change of the shown type causes no pass."""
+    """Yields the rows that probably have the newest version of `body`: the row that the last search has found, recently
+    written rows, and both ends.
+
+    So a change of the shown type does not cause a pass over all pages.
+    """
     rows = body.rows
     for name in chain(rows.snapshot.found_names.get(body.content_type, ()), islice(state.recent_names(), GUESSES_MAX)):
         yield rows.get(name, ())
@@ -207,7 +228,9 @@ def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterato
 
 
 def _all_rows(body: IndexedCollection) -> Iterator[Row]:
-    """Raises as `in_one_pass` does, but only when the first row is taken."""
+    """Yields all rows of one type. Where a long pass is not allowed, it raises AllPagesNeeded, but only when the first row is
+    taken.
+    """
     yield from in_one_pass(body.rows.values(), body.rows.size)
 
 
@@ -225,12 +248,14 @@ def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wal
 
 
 def types_in(bulks: Sequence[Bulk]) -> set[str]:
-    """The content types of which these stand for all members."""
+    """Returns the content types for which one of the placeholders stands for all members."""
     return {each.role for each in bulks if each.sieve == EVERY_MEMBER}
 
 
 def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
-    """Removes the members that these bulks stand for, ahead of the write that replaces them."""
+    """Returns the collection without the members for which these placeholders stand. The write that replaces those members
+    follows.
+    """
     rest = with_types(state, state.by_type.keys() - types_in(bulks))
     for each in bulks:
         if each.sieve != EVERY_MEMBER and isinstance(rest, IndexedCollection):
@@ -239,7 +264,7 @@ def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
 
 
 def without(state: IndexedCollection, sieve: Sieve) -> bytes:
-    """The record without the versions of members that a sieve takes. Their dots stay seen."""
+    """Returns the collection without the versions of members that the sieve selects. Their dots stay in the context."""
     few, are_left = sift(state, sieve)
     if are_left:
         return encode(state.with_siblings([*few, *state.others]), state.progress.missing)

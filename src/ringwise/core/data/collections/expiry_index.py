@@ -24,7 +24,7 @@ class ExpiryIndex(Tree):
         return int.from_bytes(key[:_TIME_BYTES])
 
     def count_upto(self, wall_ms: int) -> int:
-        """How many fields have expired at this time."""
+        """Returns how many fields of the hash have expired by `wall_ms`."""
         return self.count_before((wall_ms + 1).to_bytes(_TIME_BYTES))
 
     def expiry_at(self, rank: int) -> int:

@@ -36,8 +36,8 @@ class Generation(Struct, array_like=True, frozen=True, gc=False):
     """Names the stored pages of a collection. One that is built anew begins another generation."""
 
     name: bytes
-    flushes: int = 0  # that have changed it
-    pages: int = 0  # that were ever written: the number of the next one
+    flushes: int = 0  # the number of flushes that have changed the pages
+    pages: int = 0  # how many pages were ever written, which is the number of the next page
 
 
 class Head(Struct, array_like=True, frozen=True, gc=False):
@@ -59,18 +59,26 @@ _without_content = lru_cache(indexed.without_content)
 
 
 def collection_in(record: bytes) -> IndexedCollection | None:
-    """The large collection of an ordinary or a linearizable key, as the store keeps it."""
+    """Returns the large collection that a record holds in memory, also inside a register, or None. Unlike `as_indexed`, it
+    decodes no bytes.
+    """
     state = record.collection if type(record) is LargeRegister else record
     return state if type(state) is IndexedCollection else None
 
 
 def with_collection(record: bytes, state: IndexedCollection) -> bytes:
-    """The record, with the same collection in other pages."""
+    """Returns the record with its collection replaced by `state`, which has the same content in other pages. A register keeps
+    its ballots.
+    """
     return records.with_collection(bytes(record), state) if type(record) is LargeRegister else state
 
 
 def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
-    """The record without the pages in memory that are stored by now, and without its oldest revisions."""
+    """Returns a record that takes less memory after a flush: its collection refers to the stored pages instead of keeping
+    them.
+
+    The oldest revisions beyond `revisions_bytes_max` are dropped, too. Any other record is returned unchanged.
+    """
     if (before := collection_in(record)) is None:
         return record
     state = indexed.in_latest_snapshot(before)
@@ -82,7 +90,9 @@ def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
 
 
 def gets_head(state: IndexedCollection) -> bool:
-    """Other states are small, and are stored whole."""
+    """Returns whether the collection is large enough to be stored as a head with pages. A smaller collection is stored as one
+    whole record.
+    """
     share = indexed.SORTED_SHARE if state.kind is SORTED else 1
     return state.encoded_size * share >= indexed.INDEX_FROM_BYTES and state.rows.size > 0
 
@@ -92,7 +102,7 @@ def is_inline(state: IndexedCollection) -> bool:
 
 
 def has_pages(record: bytes) -> bool:
-    """Whether the record may have stored pages, or is so large that a flush may give it some."""
+    """Returns whether the record may have pages on the disk, or is so large that a flush may give it some."""
     state = collection_in(record)
     if state is None:
         return False
@@ -101,7 +111,11 @@ def has_pages(record: bytes) -> bool:
 
 
 def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | None) -> bytes:
-    """What the engine gets for a record with a collection."""
+    """Encodes the head of a large collection, which an engine stores under its key: the context, the totals, and the roots of
+    `trees`.
+
+    `generation` names the stored pages, and is None if all pages are inside the head.
+    """
     state = collection_in(record)
     assert state is not None
     context = *state.progress.lists(), state.world, state.partial
@@ -121,7 +135,11 @@ def is_head(stored: bytes) -> bool:
 
 
 def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]], Snapshot]) -> bytes:
-    """The record as the store keeps it, for a head whose checksum is right."""
+    """Decodes the stored head of a large collection into the record that the store keeps in memory. The checksum must have
+    been checked.
+
+    `snapshot_of` gets the generation and the roots, and returns the object that reads the stored pages.
+    """
     # hot path
     inner = stored if stored[FORM_AT] == HEAD else records.state_of(stored)
     head = _decode(memoryview(inner)[ROWS_BODY_AT:])

@@ -90,7 +90,7 @@ _INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
 
 
 class IndexedCollection(Indexed):
-    """One state of a set, a hash, a sorted set or a list."""
+    """Is one state of a large set, hash, sorted set, list or stream, with its versions in a B+tree by member."""
 
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
@@ -103,22 +103,18 @@ class IndexedCollection(Indexed):
     # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these, as u64.
     removed: Tree
     derived: Tree | None  # derived.py. A small sorted set has it only while it is read (`in_order`)
-    unread_changes: int = 0  # of that tree
-    fields_ms: int | None = (
-        None  # in a reader's copy: fields have expired up to this time, whatever its clock says (R7)
-    )
+    unread_changes: int = 0  # the changes since the derived tree was last read
+    # In a reader's copy, fields have expired up to this time, whatever the reader's clock says (R7).
+    fields_ms: int | None = None
     # Empty unless the key has members of several types. The type and the trees above are those of the first body,
     # which is a hash whose fields expire, or else the largest.
     bodies: tuple[IndexedCollection, ...] = ()
     revisions: Revisions
     whole: bytes = b""  # its bytes, in a copy that waits for the log or a frame (`collection_sync.ready_to_send`)
     sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
-    question: bytes = (
-        b""  # of a reader with this state that asks about all members (core/data/collections/collection_sync.py)
-    )
-    confirmation: bytes = (
-        b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
-    )
+    question: bytes = b""  # caches the question of a reader that asks about all members (collection_sync.py)
+    # The versions that `with_confirmation` sends again, as a delta, or as an excerpt if there are none.
+    confirmation: bytes = b""
     is_placed: bool = False  # a step has just made it of a body that its owners have staged (V11)
     unconfirmed: IndexedCollection | None = None  # this state without `confirmation`
 
@@ -132,7 +128,7 @@ class IndexedCollection(Indexed):
 
     @property
     def is_pure(self) -> bool:
-        """Whether the key has nothing but this collection."""
+        """Returns whether the key has only this collection, and no plain value, tombstone or other type beside it."""
         # hot path
         for each in self.others:
             if each.content_type != MEMBER_TOMBSTONE and each.content_type != EXPIRY:
@@ -141,19 +137,23 @@ class IndexedCollection(Indexed):
 
     @property
     def by_type(self) -> dict[str, IndexedCollection]:
-        """For each content type, the state or the body that has the trees of its members."""
+        """Returns, for each content type of the key's members, the collection that has their trees. With one type, that is
+        this object.
+        """
         return {each.content_type: each for each in self.bodies or (self,)}
 
     @property
     def trees(self) -> list[Tree]:
-        """They have one snapshot."""
+        """Returns all B+trees of the collection: the rows, the removed fields and the derived tree of each type. They share
+        one snapshot.
+        """
         if self.bodies:
             return [tree for body in self.bodies for tree in all_trees_of(body)]
         return [self.rows, self.removed, *([] if self.derived is None else [self.derived])]
 
     @property
     def expiries(self) -> ExpiryIndex | None:
-        """None unless it is a hash in which a field has an expiry."""
+        """Returns the index of a hash's fields by their expiry, or None if this is no hash, or no field has an expiry."""
         return self.derived if type(self.derived) is ExpiryIndex else None
 
     @property
@@ -161,7 +161,10 @@ class IndexedCollection(Indexed):
         return self.expiries is not None and self.expiries.size + self.removed.size == self.rows.size
 
     def count_expired(self, wall_ms: int) -> int:
-        """How many fields have expired by themselves. It reads a path of pages only if some have, and others are still to."""
+        """Returns how many fields of a hash have reached their own expiry by `wall_ms`.
+
+        It reads pages only if some expiries have passed, and others have not.
+        """
         if (index := self.expiries) is None or wall_ms < self.totals.first_expiry_ms:
             return 0
         return index.size if wall_ms >= self.totals.last_expiry_ms else index.count_upto(wall_ms)
@@ -170,12 +173,12 @@ class IndexedCollection(Indexed):
         return living_names(self, wall_ms)
 
     def recent_names(self) -> Iterator[bytes]:
-        """The members of any type that its revisions have written, the latest first."""
+        """Yields the names of the members that the remembered deltas have written, of any type, the latest first."""
         for revision in reversed(self.revisions):
             yield from map(name_of, filter(is_row, decode_delta(revision.delta).siblings))
 
     def any_row(self) -> tuple[bytes, Row]:
-        """Of a collection that has rows."""
+        """Returns the name and the versions of the first member in the tree. The collection must have rows."""
         return self.rows.at(0)
 
     def count_rows(self) -> int:
@@ -188,7 +191,7 @@ class IndexedCollection(Indexed):
         return chain(chain.from_iterable(self.all_rows()), self.others)
 
     def versions_of(self, names: Iterable[bytes]) -> list[Sibling]:
-        """The versions of these members, and those that belong to none."""
+        """Returns the versions of the members `names`, followed by the versions that belong to no member."""
         versions: list[Sibling] = []
         for name in set(names):
             for each in self.bodies or (self,):
@@ -196,7 +199,9 @@ class IndexedCollection(Indexed):
         return [*versions, *self.others]
 
     def versions_beside(self, version: Sibling) -> Sequence[Sibling]:
-        """Those among which a version would be kept."""
+        """Returns the stored versions of the member to which `version` belongs. If it belongs to no member, it returns all
+        such versions.
+        """
         if not is_row(version):
             return self.others
         body = self.by_type.get(type_of(version))
@@ -211,13 +216,16 @@ class IndexedCollection(Indexed):
         return self.with_siblings(siblings)
 
     def with_siblings(self, siblings: list[Sibling]) -> Record:
-        """A state that has seen the same, with these siblings."""
+        """Returns a decoded record that has this collection's context, and only the given siblings."""
         vector, cloud, _ = self.progress.lists()
         return Record(vector, cloud, siblings, self.world, self.partial)
 
     def encoded(self, may_pause: bool = False) -> bytes:
-        """The bytes of the record. The last ones are kept, since each owner and the disk asks for them. They are kept by
-        checksum: to keep a state would keep its pages, too."""
+        """Returns the complete bytes of the record. With `may_pause`, the fiber may pause while it encodes them.
+
+        The last few results are cached, because each owner and the disk ask for them. The cache goes by checksum, because
+        keeping a state would keep its pages, too.
+        """
         checksum = self[:CHECKSUM_BYTES]
         record = self.whole or _encoded.get(checksum)
         if record is None:
@@ -228,27 +236,35 @@ class IndexedCollection(Indexed):
         return record
 
     def in_order(self) -> ScoreIndex:
-        """The members of a sorted set. To make the index takes a quarter of a second for 100,000 members, so the worker that
-        decodes such a set does it."""
+        """Returns the index of a sorted set's members by score, and builds it first if it is missing.
+
+        Building takes a quarter of a second for 100,000 members, so the worker that decodes such a set does it.
+        """
         self.unread_changes = 0
         if self.derived is None:
             self.derived = DERIVATIONS[self.content_type].tree_of(self.rows.items(), self.rows.snapshot)
         return self.derived  # type: ignore[return-value]  # by its kind
 
     def removals_since(self, earlier: bytes) -> int:
-        """At most so many entries have come into `removed` since an earlier record of the key. Its size does not tell,
-        because others may have been collected meanwhile."""
+        """Returns an upper bound for the number of fields that have entered the tree `removed` since an earlier record of the
+        key.
+
+        The size of that tree does not tell, because other fields may have been collected meanwhile.
+        """
         if type(earlier) is not IndexedCollection or earlier.removed.root is self.removed.root:
             return 0
         return max(0, min(sum(self.vector.values()) - sum(earlier.vector.values()), self.removed.size))
 
     def removal_stamps(self, start: int, end: int) -> Iterator[tuple[bytes, int]]:
-        """The entries of `removed` between two ranks."""
+        """Yields the name and the stamp of each removed field whose rank in the tree `removed` is from `start` up to `end`."""
         for names, stamps in self.removed.runs(start, end):
             yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
     def removal_stamp(self, row: Row) -> bytes | None:
-        """The value of a field with these versions in `removed`."""
+        """Returns the greatest stamp of a removed field's versions, as 8 bytes for the tree `removed`.
+
+        Returns None if the field exists, or has no versions.
+        """
         # hot path
         for each in row:
             if each.content_type == self.content_type:
@@ -262,18 +278,20 @@ _encoded: dict[bytes, bytes] = {}
 
 
 def name_of(row: Sibling) -> bytes:
-    """The member or field that a version belongs to."""
+    """Returns the name of the member or field to which a version belongs."""
     value = row.value
     return value if row.content_type == MEMBER else value[4 : 4 + _as_int(value[NAME_LENGTH])]
 
 
 def type_of(row: Sibling) -> str:
-    """The content type of the collection that a version belongs to."""
+    """Returns the content type of the collection to which a version belongs."""
     return row.content_type[:ROLE_CHARS]
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
-    """A record as an indexed collection; None if it is small, or something else."""
+    """Returns the record as an indexed collection, and decodes it if necessary. Returns None if it is small, damaged, or no
+    collection.
+    """
     # hot path: several times for each write of a member.
     if type(record) is not bytes:
         return record if isinstance(record, IndexedCollection) else None
@@ -294,13 +312,15 @@ def _index_bytes(record: bytes) -> IndexedCollection | None:
 
 
 def shared(state: IndexedCollection | None) -> IndexedCollection | None:
-    """A new state, for a cache that goes by its bytes."""
+    """Returns a copy of a newly indexed collection that several keys may use, for a cache that goes by the record's bytes.
+    None stays None.
+    """
     snapshot = SharedSnapshot()
     return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
 
 
 def is_worth_an_index(record: bytes) -> bool:
-    """Whether the store keeps these bytes as an indexed collection, if they are one."""
+    """Returns whether the bytes are a collection that the store should index: it is large, or lacks some changes."""
     size = len(record)
     if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
         return False
@@ -310,7 +330,11 @@ def is_worth_an_index(record: bytes) -> bool:
 
 
 def may_be_large(chunk: Sequence[bytes]) -> bool:
-    """Whether `indexed_if_large` may change one of these records. No Python runs for each of them."""
+    """Returns whether any of these records may be a large collection or a paged string, which `indexed_if_large` would
+    convert.
+
+    The check runs no Python for each record.
+    """
     # hot path
     longest = max(map(len, chunk))
     if longest * SORTED_SHARE < INDEX_FROM_BYTES or _INDEXED_FORMS.isdisjoint(forms := set(map(_form_of, chunk))):
@@ -324,7 +348,10 @@ def may_be_large_collection(stored: bytes) -> bool:
 
 
 def indexed_if_large(record: bytes) -> bytes:
-    """A record from a disk or a peer in the form in which the store keeps it."""
+    """Converts a record from a disk or a peer to the form in which the store keeps it in memory.
+
+    A large collection is indexed, and a paged string is split into its pages. Any other record is returned unchanged.
+    """
     if isinstance(record, LargeRegister):
         return record
     form = record[FORM_AT] if len(record) > FORM_AT else None
@@ -338,8 +365,11 @@ def indexed_if_large(record: bytes) -> bytes:
 
 
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
-    """The state as an indexed collection; None if it has none, or too much else. If changes are missing, it may have no
-    members yet: as bytes, such a state could not list them."""
+    """Builds an indexed collection from a decoded state. Returns None if the state has no members, or too many other
+    versions.
+
+    A state with `missing` changes is indexed even without members, because its plain bytes could not list those changes.
+    """
     types: dict[str, list[Sibling]] = {}
     for each in state.siblings:
         types.setdefault(each.content_type[:ROLE_CHARS], []).append(each)
@@ -374,7 +404,11 @@ def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> Inde
 def of_bodies(
     bodies: Iterable[IndexedCollection], others: Sequence[Sibling], progress: Progress, world: int, partial: int
 ) -> IndexedCollection:
-    """The state with the members of one or more bodies, which share a snapshot."""
+    """Builds the state of a key from its members, given as one collection for each type, and from its other versions and its
+    context.
+
+    The `bodies` must share a snapshot.
+    """
     first, *rest = bodies = sorted(bodies, key=lambda body: (not body.expiries, -body.rows.size, body.content_type))
     totals = reduce(Totals.plus, [body.totals for body in bodies]).after(others, ())
     empty = without_content(first.content_type, world, partial)
@@ -383,14 +417,17 @@ def of_bodies(
 
 
 def having_bodies(state: IndexedCollection, bodies: Sequence[IndexedCollection]) -> IndexedCollection:
-    """Completes a new state, which has the trees of the first of several bodies."""
+    """Attaches the collections of all types to a new state, which already has the trees of the first, and returns that state."""
     state.bodies = tuple(bodies)
     state.memory_size += sum(body.memory_size for body in bodies[1:])
     return state
 
 
 def is_too_mixed(count: int, types: int, others: Sequence[Sibling]) -> bool:
-    """Whether an index does not pay for so few versions of members, because the key has too much else."""
+    """Returns whether an index does not pay, because the key has few members, and also several types or many other versions.
+
+    `count` is the number of versions of members, and `types` is the number of their types.
+    """
     return (types > 1 or len(others) > OTHERS_MAX) and count <= max(OTHERS_MAX, len(others))
 
 
@@ -399,13 +436,17 @@ def derived_class(role: str) -> type[Tree]:
 
 
 def all_trees_of(body: IndexedCollection) -> tuple[Tree, Tree, Tree]:
-    """An empty tree stands for a derived tree that it lacks."""
+    """Returns the rows, the removed fields and the derived tree of one type. An empty tree stands in if there is no derived
+    tree.
+    """
     empty = derived_class(body.content_type).with_root(Leaf([], [], 0), body.rows.snapshot)
     return body.rows, body.removed, body.derived or empty
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
-    """What `following` needs of a state before the first."""
+    """Returns an incomplete collection that has only its type and flags. It serves as the template from which `following`
+    makes a first state.
+    """
     empty = IndexedCollection()
     empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), world, partial
     empty.derived = None
@@ -422,7 +463,9 @@ def following(
     removed: Tree,
     derived: Tree | None,
 ) -> IndexedCollection:
-    """The next state."""
+    """Returns a new collection with the type and flags of `state`, and the given trees, versions and context. It computes the
+    new checksum.
+    """
     # hot path: each attribute of a subclass of bytes takes a slow look-up, so they are set at once.
     vector = [*progress.vector.items()]
     world = state.world
@@ -458,7 +501,9 @@ def copy_of(state: IndexedCollection) -> IndexedCollection:
 
 
 def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollection:
-    """The same state in other pages. `trees` are in the order of `state.trees`."""
+    """Returns the collection with its trees replaced by `trees`, which have the same entries in other pages, in the order of
+    `state.trees`.
+    """
     bodies = [
         with_trees(body, [*trees[at * TREES : at * TREES + 2], trees[at * TREES + 2] or None])
         for at, body in enumerate(state.bodies)
@@ -471,21 +516,27 @@ def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollect
 
 
 def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedCollection:
-    """The same members and context, beside these versions. No delta leads to it."""
+    """Returns the collection with `others` in place of its versions that belong to no member. The result remembers no recent
+    deltas.
+    """
     other = copy_of(state)
     other.others, other.totals, other.revisions = tuple(others), state.totals.after(others, state.others), Revisions()
     return with_trees(other, other.trees)
 
 
 def in_latest_snapshot(state: IndexedCollection) -> IndexedCollection:
-    """The same state, without the pages in memory that flushes have stored since it was made."""
+    """Returns the same collection with references in place of the pages that flushes have stored since it was made."""
     while (flushed := state.rows.snapshot.flushed) is not None:
         state = with_trees(state, [tree.after(flushed) for tree in state.trees])
     return state
 
 
 def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
-    """A state, with its siblings in any order, in the form in which the store keeps it."""
+    """Returns a state in the form in which the store keeps it: indexed if it is large or lacks changes, and otherwise as
+    bytes.
+
+    It sorts the state's siblings in place.
+    """
     state.siblings.sort(key=records.order)
     return encode_sorted(state, missing)
 

@@ -21,12 +21,14 @@ def is_large_collection(record: bytes) -> bool:
 
 
 def is_only_large_collection(record: bytes) -> bool:
-    """Whether the key has no value and no other type beside it."""
+    """Returns whether the record is a large collection, and the key has no plain value and no other type beside it."""
     return (state := as_indexed(record)) is not None and state.is_pure
 
 
 def changed_members(earlier: bytes, later: bytes, content_type: str) -> Iterator[bytes]:
-    """The names of those whose versions differ. It reads no page that both records share."""
+    """Returns the names of the members of one content type whose versions differ between two records. It reads no page that
+    both share.
+    """
     before = _rows_of(earlier, content_type)
     after = _rows_of(later, content_type)
     return (key[after.hash_bytes :] for key in differing_keys(before, after))
@@ -40,7 +42,11 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 
 
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
-    """What a state with this context has to merge to include the record; None if its revisions do not reach back so far."""
+    """Returns what a copy that has seen `context` must merge to catch up with the record.
+
+    That is the whole record if it is small, and otherwise a delta, or b"" if nothing is lacking. Returns None if the record
+    does not remember enough deltas.
+    """
     marks = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
     state = as_indexed(record)
     seen = Progress.of(Context([*marks, *context.vector], context.cloud))

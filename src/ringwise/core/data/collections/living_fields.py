@@ -43,7 +43,10 @@ class _State(FieldRows, Protocol):
 
 
 def living_names(state: _State, wall_ms: int) -> list[bytes]:
-    """In the order of the rows. In a command, it pauses if they are many or hard to find (B6)."""
+    """Returns the names of all fields that are neither removed nor expired at `wall_ms`, in the order of the rows.
+
+    In a command, it pauses if they are many or hard to find (B6).
+    """
     index = state.expiries
     expiring = () if index is None else index.names_from(state.count_expired(wall_ms))
     lasting = _lasting_names(state, len(state.rows) - len(state.removed) - len(index or ()))
@@ -52,7 +55,7 @@ def living_names(state: _State, wall_ms: int) -> list[bytes]:
 
 
 def is_lasting(kind: Kind, row: Row) -> bool:
-    """Whether a field with these versions exists, and has no expiry."""
+    """Returns whether the field with these versions exists, and has no expiry."""
     field = Field(kind, row, 0)
     return field.exists and not field.expiry_ms
 
@@ -78,7 +81,9 @@ def _lasting_names(state: _State, count: int) -> list[bytes]:
 
 
 def _likely_names(kind: Kind, rows: Rows) -> Iterator[bytes]:
-    """Of the rows whose bytes look like those of a lasting field. It decodes none."""
+    """Yields the names of the fields whose encoded rows look as if the field exists and has no expiry. It decodes no row, so
+    it may be wrong.
+    """
     removal = pack(kind.removal)
     for keys, values in slices.paced(rows.runs(0, rows.size), LEAVES_AT_ONCE):
         for key, row in zip(keys, values, strict=True):

@@ -16,7 +16,7 @@ may_wait: ContextVar[bool] = ContextVar("may_wait", default=True)
 
 
 def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Raises PageCold where the work would make the event loop wait for the disk."""
+    """Calls `work` with the arguments, and returns its result. Raises PageCold if the work would have to wait for the disk."""
     # hot path
     token = may_wait.set(False)
     try:
@@ -26,16 +26,20 @@ def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
 
 
 class PageCold(BaseException):
-    """Ends work that cannot wait, such as the merge of a peer's write. It begins again when a worker has called `read`."""
+    """Ends work that needs a page from the disk, but cannot wait, such as the merge of a peer's write.
+
+    The work begins again when a worker has called `read`.
+    """
 
     def __init__(self, read: Callable[[], object]) -> None:
         self.read = read
 
 
 class PageUnreadable(Exception):
-    """It is no `Failure`, which would be the reply of one command, after which a script or a MULTI goes on.
+    """A stored page of a large collection cannot be read.
 
-    The store has been told of it. So whoever catches it only has to give up, or to begin again (`RecordLoader.recover`).
+    This is no `Failure`, because a script or a MULTI would go on after a `Failure`. The store already knows of the page. So
+    whoever catches the error only has to give up, or to begin again (`RecordLoader.recover`).
     """
 
     def __init__(self, reason: str, head_key: bytes, is_lasting: bool) -> None:
@@ -45,7 +49,7 @@ class PageUnreadable(Exception):
 
     @property
     def failure(self) -> Failure:
-        """For a client."""
+        """Returns the error that a client gets for this fault."""
         return RecordDamaged(str(self))
 
 

@@ -87,37 +87,54 @@ class Snapshot:
         self.found_names: dict[str, list[bytes]] = {}
 
     def load(self, reference: Reference) -> Page:
-        """Raises PageUnreadable."""
+        """Returns the stored page with this reference. Raises PageUnreadable if it cannot be read.
+
+        This base class has no stored pages, so only subclasses implement the method.
+        """
         raise AssertionError("a tree without stored pages has no references")
 
     def load_to_change(self, reference: Reference) -> Page:
-        """The same for a page that a copy will replace."""
+        """Returns a stored page that the caller is about to replace by a changed copy. Raises PageUnreadable if it cannot be
+        read.
+        """
         return self.load(reference)
 
     def load_many(self, references: list[Reference]) -> Iterable[Page]:
-        """The same for neighbours that a worker copies to another node. No cache needs to keep them."""
+        """Returns several neighbouring stored pages, for a worker that copies them to another node. No cache needs to keep
+        them.
+        """
         return map(self.load, references)
 
     def load_encoded(self, references: list[Reference]) -> Iterator[bytes]:
-        """Yields these pages as `encode_page` writes them. Raises PageUnreadable."""
+        """Yields the stored pages with these references as bytes, in the form of `encode_page`. Raises PageUnreadable if one
+        cannot be read.
+        """
         return map(encode_page, self.load_many(references))
 
     def generation_of(self, key: bytes) -> Any:
-        """For a head under this storage key (head.py). None if it has no stored pages of that key."""
+        """Returns the generation of the pages that this snapshot has stored for the head with this storage key, or None if it
+        has none.
+        """
         return None
 
     @property
     def is_in_store(self) -> bool:
-        """Whether a running node has these pages, as opposed to a backup."""
+        """Returns whether the pages are in the store of a running node, rather than in a backup or only in memory."""
         return False
 
     def ask_for_purge(self) -> bytes:
-        """Has that node drop the members that have ended (ended_members.py). Returns the storage key of the head."""
+        """Asks the node that stores the pages to remove the collection's ended members (ended_members.py). Returns the
+        storage key of the head.
+
+        This base class has no stored pages, so only subclasses implement the method.
+        """
         raise AssertionError("no node has stored this tree")
 
 
 class SharedSnapshot(Snapshot):
-    """Of a state that several keys may use. Each change or flush of it goes on with a snapshot of its own."""
+    """Is the snapshot of a cached collection that several keys may use. Each change or flush of it continues with a new
+    snapshot of its own.
+    """
 
     def __init__(self) -> None:
         self.found_names = {}
@@ -140,7 +157,9 @@ def hash_of_entries(keys: Iterable[bytes], values: Iterable[bytes]) -> int:
 
 
 def hash_of(child: Child) -> int:
-    """Of all entries below it. It does not depend on where pages begin and end."""
+    """Returns the XOR of the hashes of all entries in or below a page, and caches it. The hash does not depend on where pages
+    begin and end.
+    """
     if isinstance(child, bytes):
         return int.from_bytes(child[NUMBER_BYTES:])
     if child.hash is not None:
@@ -155,7 +174,7 @@ def hash_of(child: Child) -> int:
 
 
 def memory_below(child: Child) -> int:
-    """Bytes of a page and of those below it, as far as they are in memory."""
+    """Returns the bytes of memory that a page and the pages below it take. Pages that are only on the disk count as 0."""
     if isinstance(child, bytes):
         return 0
     if isinstance(child, Leaf) or _are_stored(child.children):
@@ -168,7 +187,9 @@ def reference_to(page: Page, number: int) -> Reference:
 
 
 def as_lists(child: Child) -> Any:
-    """For msgpack. Children in memory are nested."""
+    """Converts a page to nested tuples and lists for msgpack. Children in memory are nested, and stored children stay
+    references.
+    """
     if isinstance(child, bytes):
         return child
     if isinstance(child, Leaf):

@@ -42,7 +42,7 @@ _TAG = b"\x94\x02"  # with which msgpack begins an `AboutRanges`
 
 
 class KeyRange(NamedTuple):
-    """Of the reader: its entries with low <= key < high."""
+    """Describes the reader's entries with low <= key < high by their number and their hash."""
 
     low: bytes
     high: bytes | None  # None: up to the end
@@ -51,7 +51,9 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """A question, as those of collection_sync.py. The first one names no tree of a state."""
+    """Is a reader's question whether some ranges of a tree differ at the owner. The first question names no state, and asks
+    for the head.
+    """
 
     state: bytes = b""  # the checksum of the owner's record in its first answer
     tree: int = 0
@@ -70,7 +72,7 @@ _decode_answer = msgpack.Decoder(_Answer).decode
 
 
 def ranges_in(question: bytes) -> AboutRanges | None:
-    """None for any other question."""
+    """Decodes a reader's question about ranges of keys. Returns None for any other kind of question."""
     return _decode_question(question[CHECKSUM_BYTES:]) if question.startswith(_TAG, CHECKSUM_BYTES) else None
 
 
@@ -80,7 +82,11 @@ def is_worth_ranges(record: bytes) -> bool:
 
 
 def answer(record: bytes, question: AboutRanges) -> bytes:
-    """Of an owner whose record has a large collection."""
+    """Returns an owner's encoded answer to a question about ranges of its large collection.
+
+    For each range, the answer says whether it differs, or has its entries. If the question is not about the owner's present
+    state, the answer has that state's head instead.
+    """
     trees = _collection_of(record).trees
     if question.state == record[CHECKSUM] and 0 <= question.tree < len(trees):
         content = _about_ranges(trees[question.tree], question.ranges)
@@ -116,10 +122,13 @@ def is_answer(record: bytes) -> bool:
 
 
 class Reconciliation:
-    """The reader's side. Between two answers, the caller may put equal `trees` in the place of these."""
+    """Builds a mirror of another owner's collection, by asking that owner about the ranges in which their trees differ.
+
+    Between two answers, the caller may replace `trees` by equal trees, such as staged ones.
+    """
 
     def __init__(self, like: bytes) -> None:
-        """`like`: a record that probably shares many members with the owner's."""
+        """Starts the mirror from `like`, a record that probably shares many members with the owner's collection."""
         self._like = collection_in(like)
         self.trees: list[Tree] = [_empty(Snapshot())] if self._like is None else self._like.trees
         self.head = b""  # the owner's record, without its members
@@ -135,7 +144,10 @@ class Reconciliation:
         return UNKNOWN + records.pack(AboutRanges(self.head[CHECKSUM], self._tree, self._waiting[:RANGES_MAX]))
 
     def take(self, record: bytes) -> None:
-        """Takes an intact answer. Raises RecordDamaged."""
+        """Applies an answer of the owner to the mirror, and chooses the next ranges to ask about.
+
+        The answer's checksum must have been checked. Raises RecordDamaged if the answers do not add up to the owner's tree.
+        """
         answered = _decode_answer(memoryview(record)[COUNT_AT:])
         if answered.head:
             self._begin(answered)
@@ -148,7 +160,7 @@ class Reconciliation:
                 self._waiting = _parts(self.trees[self._tree], b"", None)
 
     def mirror(self) -> bytes:
-        """The owner's record, once it `is_done`."""
+        """Returns the finished copy of the owner's record. Call it only when `is_done` is true."""
         state = _collection_of(self.head)
         trees = [kind.with_root(tree.root, tree.snapshot) for kind, tree in zip(state.trees, self.trees, strict=True)]
         return with_collection(self.head, with_trees(state, trees))

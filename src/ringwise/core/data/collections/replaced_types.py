@@ -20,19 +20,29 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 
 def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
-    """Whether a write without these types would be large, both as a delta and as a state."""
+    """Returns whether a write should leave the members of the `hidden` types to a later purge, instead of removing them
+    itself.
+
+    It should if both these members and the remaining members are many, so that neither a delta nor the new state would be
+    small.
+    """
     is_large = any(needs_purge(body.totals) for body in state.bodies if body.content_type in hidden)
     return is_large and is_worth_ranges(with_types(state, state.by_type.keys() - hidden))
 
 
 def flags_for(content_type: str) -> int:
-    """Of the member tombstone. Those of other member tombstones are 0, 1 or a stamp."""
+    """Returns the flags of a member tombstone that asks for a purge of this content type.
+
+    The flags of other member tombstones are 0, 1 or a stamp.
+    """
     return int.from_bytes(content_type.encode())
 
 
 def replaced_types(record: bytes) -> dict[str, Sibling]:
-    """The content types that wait for a purge, each with its member tombstone. A later write of such a type makes its member
-    tombstone void."""
+    """Returns the content types whose members wait for a purge, each with the member tombstone that asks for it.
+
+    A later write of such a type cancels its purge.
+    """
     if type(record) is not IndexedCollection:
         return {}
     return {
@@ -46,6 +56,8 @@ def replaced_types(record: bytes) -> dict[str, Sibling]:
 
 
 def hidden_bytes(record: bytes, shown: str) -> int:
-    """The size of the other types than that of this version, which does not count towards the limit of a collection."""
+    """Returns the bytes of a large collection's members whose type is not `shown`. They do not count towards the size limit
+    of a collection.
+    """
     bodies = record.bodies if type(record) is IndexedCollection else ()
     return sum(body.totals.size for body in bodies if not shown.startswith(body.content_type))

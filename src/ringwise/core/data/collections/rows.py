@@ -39,7 +39,10 @@ def position_of(entry: Sibling) -> Position:
 
 
 def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
-    """For a worker: Python's threads switch only between two calls."""
+    """Sorts the items in short runs, and returns an iterator that merges the runs.
+
+    A worker uses this because Python's threads switch only between two calls, so one long sort would block the event loop.
+    """
     left = iter(items)
     runs = []
     while run := sorted(islice(left, SORTED_AT_ONCE)):
@@ -48,13 +51,13 @@ def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
 
 
 def columns_of(entries: Iterable[tuple[bytes, bytes]]) -> tuple[list[bytes], list[bytes]]:
-    """The sorted keys and their values, for `Tree.of_sorted`."""
+    """Sorts (key, value) entries, and returns their keys and their values as two lists, for `Tree.of_sorted`."""
     in_order = list(sorted_in_runs(entries))
     return [key for key, _ in in_order], [value for _, value in in_order]
 
 
 class Rows(Tree, Mapping[bytes, Row]):
-    """Of a set, a hash or a sorted set, by name."""
+    """Is an immutable tree that maps each member of a set, a hash or a sorted set to its versions, which are its *row*."""
 
     __slots__ = ()
     hash_bytes: ClassVar[int] = 8  # in a key, before the name
@@ -102,13 +105,19 @@ class Rows(Tree, Mapping[bytes, Row]):
         return leaf.keys[at][self.hash_bytes :], decode_row(leaf.values[at])
 
     def with_row(self, name: bytes, row: Row) -> tuple[Self, Row]:
-        """The state in which a member has these versions or none, and those that it had."""
+        """Returns a new tree in which the member `name` has the versions `row`, and also the versions that it had before.
+
+        An empty row removes the member.
+        """
         # hot path
         rows, old = self.swap(xxh3_64_digest(name) + name if self.hash_bytes else name, pack(row) if row else None)
         return rows, decode_row(old) if old else ()
 
     def with_rows(self, rows: Mapping[bytes, Row]) -> tuple[Self, dict[bytes, Row]]:
-        """The same for several members. Those that had no versions are left out."""
+        """Returns a new tree in which the given members have the given versions, and also their previous versions by name.
+
+        An empty row removes its member. Members that had no versions are left out of the second result.
+        """
         # hot path
         replaced: dict[bytes, bytes] = {}
         values = [pack(row) if row else None for row in rows.values()]
@@ -118,7 +127,9 @@ class Rows(Tree, Mapping[bytes, Row]):
 
 
 class ListRows(Rows):
-    """Of a list or a stream. The *entry* of a position is the version that it shows."""
+    """Is the tree of a list or a stream, ordered by position. The *entry* of a position is its newest version, which is the
+    one shown.
+    """
 
     __slots__ = ()
     hash_bytes = 0
@@ -129,7 +140,10 @@ class ListRows(Rows):
         return entry_in(leaf.values[at])
 
     def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
-        """Those with start <= rank < end. Entries whose values lack the bytes `having` may be left out."""
+        """Returns an iterator over the entries with start <= rank < end.
+
+        If `having` is given, entries whose values do not contain these bytes may be skipped.
+        """
         runs: Iterable[list[bytes]] = map(itemgetter(1), self.runs(start, end, backwards))
         if having:
             runs = (values for values in runs if having in b"".join(values))
@@ -143,7 +157,7 @@ def entry_in(value: bytes) -> Sibling:
 
 
 class DecodedListRows(Struct, gc=False):
-    """A small list or stream, with the reads of `ListRows`."""
+    """Keeps the entries of a small list or stream in a sequence, and offers the same reads as `ListRows`."""
 
     _entries: Sequence[Sibling]
     size: int

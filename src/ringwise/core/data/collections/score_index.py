@@ -19,14 +19,14 @@ _ALL_BITS = (1 << 64) - 1
 
 
 def scored_entry(score: float, member: bytes) -> tuple[bytes, bytes]:
-    """Its key and its value."""
+    """Returns the key and the value of a member in the score index. The keys sort by score, and then by member."""
     # hot path
     bits = int.from_bytes(value := _double.pack(score))
     return (bits ^ _ALL_BITS if score < 0 else bits | _SIGN).to_bytes(8) + member, value
 
 
 class ScoreIndex(Tree, Sequence[ScoredMember]):
-    """(score, member) by rank."""
+    """Is a tree that gives the (score, member) pairs of a sorted set by rank."""
 
     __slots__ = ()
 
@@ -51,5 +51,5 @@ class ScoreIndex(Tree, Sequence[ScoredMember]):
             yield from [(score, key[8:]) for (score,), key in zip(scores, keys, strict=True)]
 
     def rank_of(self, score: float, member: bytes) -> int:
-        """How many members are before this one, which need not be there."""
+        """Returns how many members sort before this score and member, which need not be in the set."""
         return self.count_before(scored_entry(score, member)[0])

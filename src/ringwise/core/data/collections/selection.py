@@ -24,7 +24,10 @@ PROBES_SHARE = 8  # to list all members costs as much as to probe for this part 
 
 
 def _rows_of(members: Collection[bytes]) -> Rows | None:
-    """They may also have the names of fields that were removed."""
+    """Returns the tree of rows behind the members of a large collection, or None for a small collection.
+
+    The tree may also have fields that were removed or have expired.
+    """
     rows = members.fields.by_name if isinstance(members, LazyMapping) else members
     return rows if isinstance(rows, Rows) else None
 
@@ -34,15 +37,16 @@ def _few_names(members: Collection[bytes], wanted: int) -> list[bytes] | None:
 
 
 def has_absent_names(members: Collection[bytes]) -> bool:
-    """Whether `by_hash` may name what is no member."""
+    """Returns whether the collection still has rows of removed or expired fields, whose names `by_hash` may yield."""
     return (rows := _rows_of(members)) is not None and rows.size > len(members)
 
 
 def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tuple[int, bytes]]:
-    """(hash, name) in ascending order, from a hash on. Hashes have 64 bits. The names of fields that were removed or have
-    expired may be among them, since there can be any number of these before the next member.
+    """Returns an iterator over (hash, name) of the members in ascending order, from the 64-bit hash `start` on. `SSCAN` and
+    its kin use it.
 
-    `wanted`: about how many members the caller takes.
+    It may also yield removed or expired fields, because any number of these can come before the next member. `wanted` is
+    about how many members the caller will take.
     """
     if (rows := _rows_of(members)) is None:
         return iter(sorted((hashed, name) for name in members if (hashed := xxh3_64_intdigest(name)) >= start))
@@ -54,8 +58,11 @@ def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tup
 
 
 def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes]:
-    """So many different members, or all. A negative count may return a member several times. It pauses if it
-    meets many fields that have expired (B6)."""
+    """Returns `count` different random members, or all members if there are fewer.
+
+    A negative `count` asks for that many members with repetitions allowed. The call pauses if it meets many expired fields
+    (B6).
+    """
     size = len(members)
     rows = _rows_of(members)
     index, first = (members.fields.unexpired() if isinstance(members, LazyMapping) else None) or (None, 0)

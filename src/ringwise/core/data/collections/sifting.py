@@ -31,17 +31,21 @@ T = TypeVar("T")
 
 
 class Sieve(Protocol):
-    """Equal sieves take the same versions."""
+    """Selects, or *takes*, some versions of a collection. Equal sieves take the same versions."""
 
     def takes(self, version: Sibling) -> bool: ...
 
     def takes_all(self, progress: Progress, totals: Totals) -> bool | None:
-        """Of the members of such a state. False: it takes none. None: only a look at them tells."""
+        """Returns True if the sieve takes all members of a collection with this progress and these totals, and False if it
+        takes none.
+
+        Returns None if only reading the members can tell.
+        """
         ...
 
 
 class Seen(Struct, frozen=True):
-    """Takes the versions that a context has seen."""
+    """Is a sieve that takes the versions that a context has seen."""
 
     context: Progress
 
@@ -61,10 +65,10 @@ class Seen(Struct, frozen=True):
 
 
 class Sifted(NamedTuple):
-    """One side of the versions of all members."""
+    """Has the smaller side of a collection that a sieve has divided: the versions that it takes, or those that it leaves."""
 
     few: list[Sibling]
-    are_left: bool  # else these are taken
+    are_left: bool  # True if `few` are the versions that the sieve leaves, False if it takes them
 
 
 class LargeSides(NamedTuple):
@@ -75,11 +79,16 @@ class LargeSides(NamedTuple):
 
 
 class AllPagesNeeded(PageCold):
-    """Its `read` does nothing, so it does not hold up the loads of single pages."""
+    """Ends work that cannot wait, but would have to read all pages of a collection.
+
+    Its `read` does nothing, so it does not hold up the loads of single pages.
+    """
 
 
 class _Noted(Totals, dict=True, gc=True):
-    """Totals go with their state through flushes and into the next revision, so they carry what was found."""
+    """Is a `Totals` that also caches the results of sifting. Totals stay with their state through flushes, and go into the
+    next revision.
+    """
 
     @property
     def notes(self) -> list[tuple[Sieve, Sifted]]:
@@ -93,7 +102,12 @@ class _Noted(Totals, dict=True, gc=True):
 
 
 def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
-    """Raises PageCold and PageUnreadable."""
+    """Divides the versions of a collection's members into those that the sieve takes and those that it leaves, and returns
+    the smaller side.
+
+    It reads all pages unless the totals, an earlier result or the recent deltas tell. So it may raise PageCold or
+    PageUnreadable.
+    """
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
     sides = _by_revisions(state, sieve) or _by_pages(state, sieve)
@@ -103,24 +117,30 @@ def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
 
 
 def memory_of(totals: Totals) -> int:
-    """The bytes that all versions would take if they were decoded."""
+    """Returns about how many bytes of memory all versions of a collection would take if they were decoded."""
     return totals.size + totals.count * VERSION_BYTES
 
 
 def needs_purge(totals: Totals) -> bool:
-    """Whether such a collection is too large for one write to remove many of its members."""
+    """Returns whether a collection with these totals is too large for one write to remove many of its members."""
     return memory_of(totals) >= PURGED_FROM_BYTES
 
 
 def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
-    """Whether only a look at all pages could rule that out. This reads none."""
+    """Returns whether the versions that the sieve takes, and those that it leaves, may both be too many for memory. This
+    reads no page.
+    """
     if memory_of(state.totals) <= 2 * FEW_BYTES:
         return False
     return all(_known(sieve, each.progress, each.totals) is None for each in (state, *state.revisions))
 
 
 def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
-    """Returns None if one side is small. In that case, `sift` need not read the pages again. Raises as `sift` does."""
+    """Checks whether the versions that the sieve takes, and those that it leaves, are both too many for memory. If so, it
+    returns which side is smaller, and a sample.
+
+    Otherwise it returns None, and `sift` need not read the pages again. It may raise PageCold or PageUnreadable.
+    """
     if not may_have_two_large_sides(state, sieve):
         return None
     noted = [each.totals.large for each in (state, *state.revisions) if isinstance(each.totals, _Noted)]
@@ -148,19 +168,24 @@ def _note(state: IndexedCollection, sieve: Sieve, found: Sifted) -> Sifted:
 
 
 def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
-    """Of its members, whatever their type. Raises as `in_one_pass` does."""
+    """Returns an iterator over the versions of all members, of any type. Raises AllPagesNeeded if they are many, and the
+    caller must not wait.
+    """
     return chain.from_iterable(in_one_pass(state.all_rows(), state.count_rows()))
 
 
 def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
-    """In slices, it pauses. Raises AllPagesNeeded where it must neither wait nor hold the event loop."""
+    """Returns the `count` rows for a pass over a whole collection, which pauses from time to time if it runs in slices (B6).
+
+    Raises AllPagesNeeded if the rows are many, and the caller must neither wait nor hold the event loop.
+    """
     if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)
     return slices.paced(rows)
 
 
 def remembered(state: IndexedCollection, question: Hashable, find: Callable[[], T]) -> T:
-    """The result of a pass, which is kept for as long as the state has the same members."""
+    """Returns the result of `find`, and caches it under `question` for as long as the collection has the same members."""
     noted = _noted(state).__dict__
     answers: dict[Hashable, T] = noted.get("answers", {})
     if question not in answers:

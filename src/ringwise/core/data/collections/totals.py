@@ -24,15 +24,15 @@ class Totals(msgspec.Struct, gc=False):
     stamp: int = 0  # the greatest stamp, which is also the greatest ever seen
     oldest_stamp: int = _NEVER  # no member has a smaller one
     baseless: int = 0  # contributions that name a cut (core/data/types/or_map.py)
-    oldest_cut: int = _NEVER  # up to this cut of the key, they all count
-    newest_cut: int = 0  # nor a greater one
+    oldest_cut: int = _NEVER  # no contribution names a smaller cut
+    newest_cut: int = 0  # no contribution names a greater cut
     count: int = 0  # of all versions
     # The ends of the expiry index of a hash, so that EXISTS and the like read no page; 0 without one.
     first_expiry_ms: int = 0
     last_expiry_ms: int = 0
 
     def note_ends(self, derived: Tree | None) -> None:
-        """For new totals, with the derived tree of their state."""
+        """Sets the first and the last expiry of these totals from `derived`, if that is the expiry index of a hash."""
         if type(derived) is ExpiryIndex:
             self.first_expiry_ms, self.last_expiry_ms = derived.expiry_at(0), derived.expiry_at(derived.size - 1)
 
@@ -75,7 +75,9 @@ class Totals(msgspec.Struct, gc=False):
         )
 
     def plus(self, other: Totals) -> Totals:
-        """The totals of both sets of versions. The ends of the expiry index stay those of the first set."""
+        """Returns the totals of this set of versions together with another set. The first and the last expiry stay those of
+        this set.
+        """
         return Totals(
             self.hash ^ other.hash,
             self.size + other.size,

@@ -54,7 +54,7 @@ _keys_of = attrgetter("keys")
 
 
 class Tree:
-    """One state. Subclasses say what its keys and values mean."""
+    """Is an immutable B+tree from bytes to bytes. A change returns a new tree. Subclasses say what the keys and values mean."""
 
     __slots__ = ("__weakref__", "memory_bytes", "root", "size", "snapshot")
 
@@ -89,7 +89,7 @@ class Tree:
         return page.values[at] if at >= 0 and keys[at] == key else None
 
     def count_before(self, key: bytes) -> int:
-        """The rank of a key, which need not be there."""
+        """Returns how many keys of the tree are smaller than `key`, which need not be in the tree."""
         # hot path
         page: Any = self.root
         count = 0
@@ -102,7 +102,7 @@ class Tree:
         return count + bisect_left(page.keys, key)
 
     def leaf_at(self, rank: int) -> tuple[Leaf, int]:
-        """The leaf with the entry of this rank, and the entry's place in it."""
+        """Returns the leaf that has the entry with this rank, and the entry's index in that leaf."""
         # hot path near the ends.
         page: Any = self.root
         size = self.size
@@ -124,7 +124,7 @@ class Tree:
         return page, rank
 
     def runs(self, start: int, end: int, backwards: bool = False) -> Iterator[Run]:
-        """The entries with start <= rank < end, leaf by leaf."""
+        """Yields the entries with start <= rank < end, leaf by leaf, each time as a list of keys and a list of values."""
         end = min(end, self.size)
         while start < end:
             if backwards:
@@ -138,7 +138,10 @@ class Tree:
             yield leaf.keys[part], leaf.values[part]
 
     def leaves(self, start: int, end: int, below: Page | None = None) -> Iterator[Leaf]:
-        """Yields the same entries as `runs`, for a worker that copies many. It reads the children of a branch together."""
+        """Yields the entries with start <= rank < end as leaves. `below` is the page at which to begin, by default the root.
+
+        It loads the children of a branch together, which suits a worker that copies many entries.
+        """
         page = below or self.root
         if isinstance(page, Branch):
             starts = list(accumulate(page.counts, initial=0))
@@ -150,7 +153,9 @@ class Tree:
             yield page if len(keys) == len(page.keys) else leaf_of(keys, page.values[part])
 
     def in_memory(self, below: Page | None = None) -> Page:
-        """Returns the root with all pages below it, for a worker."""
+        """Returns the root, or the page `below`, with all pages under it loaded into memory. It may read the disk, so it is
+        for a worker.
+        """
         page = below or self.root
         if isinstance(page, Leaf):
             return page
@@ -171,7 +176,9 @@ class Tree:
     # -- changes
 
     def swap(self, key: bytes, value: bytes | None) -> tuple[Self, bytes | None]:
-        """The tree in which a key has this value or is absent, and the value that it had."""
+        """Returns a new tree in which `key` has this value, and also the key's previous value or None. A value of None
+        removes the key.
+        """
         # hot path
         page: Any = self.root
         path: Any = None  # a linked list of branches, the lowest first
@@ -230,7 +237,10 @@ class Tree:
         return after, old
 
     def with_entries(self, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes] | None = None) -> Self:
-        """The tree with these values; None removes a key. `replaced` gets the entries that go. Each page is copied once."""
+        """Returns a new tree with these entries set. A value of None removes its key.
+
+        The previous entries of these keys are put into `replaced`. Each page is copied only once.
+        """
         change = _Change(self, entries, {} if replaced is None else replaced)
         root = _root_of(change.below(self.root, sorted(entries)))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
@@ -242,8 +252,12 @@ class Tree:
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def after(self, flushed: Flushed) -> Self:
-        """The same entries in the next snapshot. Pages that the flush has written leave memory. If it has stored a state from
-        which this one does not descend, the pages that only this one needs are read."""
+        """Returns a tree with the same entries that uses the snapshot after a flush. Pages that the flush has written become
+        references.
+
+        If the flush has stored a state from which this tree does not descend, the pages that only this tree needs are read
+        into memory.
+        """
         return self.with_root(self._page_after(self.root, flushed), flushed.snapshot)
 
     def _page_after(self, page: Page, flushed: Flushed) -> Page:
@@ -260,7 +274,7 @@ class Tree:
 
 
 class _Change:
-    """One call of `with_entries` or `extended`."""
+    """Applies one change of many entries to a tree, by copying the pages on the way to them."""
 
     __slots__ = ("_entries", "_replaced", "_tree", "growth")
 
@@ -271,7 +285,9 @@ class _Change:
         self.growth = 0  # of memory, in bytes
 
     def below(self, page: Child, changed: list[bytes]) -> _Pages:
-        """The pages that take the place of one, if these of its keys change."""
+        """Applies the changes of the sorted keys `changed` to the subtree at `page`. Returns the separators and the pages
+        that replace that page.
+        """
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
             self.growth += page.memory_bytes
@@ -297,7 +313,9 @@ class _Change:
         return ([], [after]) if keys is page.keys else _split_branch(after, page is self._tree.root)
 
     def behind(self, page: Child, leaves: list[Leaf]) -> _Pages:
-        """Returns the pages that take the place of the last one of its level, if these leaves follow."""
+        """Appends leaves to the subtree at `page`, which is the last page of its level. Returns the separators and the pages
+        that replace that page.
+        """
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
             self.growth += page.memory_bytes
@@ -333,13 +351,17 @@ class _Change:
 
 
 def _hash_of_change(key: bytes, old: bytes | None, new: bytes | None) -> int:
-    """So a flush need not hash the other entries of the leaf."""
+    """Returns the number to XOR into a leaf's hash when the value of `key` changes from `old` to `new`. None means that the
+    key is absent.
+
+    So a flush need not hash the other entries of the leaf.
+    """
     # hot path
     return (0 if old is None else xxh3_64_intdigest(key + old)) ^ (0 if new is None else xxh3_64_intdigest(key + new))
 
 
 def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:
-    """The branch with the parts of a leaf in the place of a child."""
+    """Splits an oversized leaf, and returns a copy of `parent` with the resulting leaves in place of its child number `at`."""
     keys = parent.keys.copy()
     children = parent.children.copy()
     counts = parent.counts.copy()
@@ -381,14 +403,14 @@ def _separators(leaves: Sequence[Leaf]) -> list[bytes]:
 
 
 def _separator(lower: bytes, upper: bytes) -> bytes:
-    """The shortest beginning of a key that is above another one (Bayer and Unterauer 1977)."""
+    """Returns the shortest prefix of the key `upper` that sorts above the key `lower` (Bayer and Unterauer 1977)."""
     size = min(len(lower), len(upper))
     differing_bits = (int.from_bytes(lower[:size]) ^ int.from_bytes(upper[:size])).bit_length()
     return upper[: size - (differing_bits + 7) // 8 + 1]
 
 
 def _children_max(height: int) -> int:
-    """Of a branch below the root."""
+    """Returns how many children a branch of this height may have, unless it is the root."""
     return min(LEAVES_MAX, CHILDREN_MAX) if height == 1 else CHILDREN_MAX
 
 
