@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-# By command: the first words with which everybody may use it. b"" stands for the command alone.
+# Maps each guarded command to the subcommands that everybody may use. b"" stands for the command without arguments.
 GUARDED: dict[str, set[bytes]] = {
     "acl": {b"CAT", b"GENPASS", b"HELP", b"WHOAMI"},
-    "config": {b"GET"},  # and all that names none of `_SETTINGS`
+    "config": {b"GET"},  # CONFIG SET is open, too, unless it names one of `_SETTINGS`.
     "monitor": set(),
     "rw.backup": {b"TOPOLOGY"},
     "rw.bucket": {b"LIST", b"SHOW", b"USAGE"},
@@ -22,12 +22,14 @@ GUARDED: dict[str, set[bytes]] = {
     "rw.restore": set(),
     "rw.undo": set(),
 }
-_SETTINGS = (b"rw.multi",)  # of CONFIG SET: those that change what the commands of an admin do
+_SETTINGS = (b"rw.multi",)  # These settings of CONFIG SET change what the commands of an admin do.
 NOT_ADMIN = "NOPERM this needs the admin password: log in with it, or give its file to the command with --password-file"
 
 
 def needs_admin(name: str, arguments: Sequence[bytes]) -> bool:
-    """For a command of `GUARDED`."""
+    """Returns whether this use of a command needs the admin password. `name` must be a key of `GUARDED`, and `arguments` is
+    the whole command line.
+    """
     if b"".join(arguments[1:2]).upper() in GUARDED[name]:
         return False
     return name != "config" or any(setting.lower() in _SETTINGS for setting in arguments[2::2])

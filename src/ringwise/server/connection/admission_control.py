@@ -54,26 +54,32 @@ SHEDDING_SHOWN_MS = 30_000  # The condition outlasts the last drop, so that a sc
 
 
 class Work(Protocol):
+    """Describes the commands that a connection or an HTTP request runs under its permit."""
+
     @property
     def began_ms(self) -> float: ...
 
     @property
     def requests(self) -> Sequence[Request] | None:
-        """Returns the commands of a connection, or None if it has begun none with this permit."""
+        """Returns the commands that the connection has begun under its permit, or None if it has begun none yet."""
 
 
 class Applicant(Protocol):
+    """Is a connection or an HTTP request that needs a permit before its commands run."""
+
     @property
     def patience(self) -> Patience: ...
 
     def label(self) -> Label:
-        """Describes what it runs, or is about to run."""
+        """Returns the kind of command and the key of the request that the applicant runs, or is about to run."""
 
     def admit(self) -> None:
-        """Gives it the permit for which it has waited. Its work has to begin in a later turn."""
+        """Tells the applicant that it has got the permit for which it has waited. The applicant must begin its work in a
+        later turn of the event loop.
+        """
 
     def drop(self) -> None:
-        """Ends its wait without a permit, because its client has left."""
+        """Tells the waiting applicant that it gets no permit, because its client has left."""
 
 
 class _Admitted(NamedTuple):
@@ -87,10 +93,11 @@ class _Waiting(NamedTuple):
 
 
 class AdmissionControl:
-    """Has the permits of one node.
+    """Limits the requests that run at once on a node, by giving permits to *applicants*: connections and HTTP requests.
 
-    While fewer than `uncounted_max` are taken, any request would pass. It may then `begin` without `enter`, and call
-    `leave_uncounted` unless the node `is_counting` by then.
+    An applicant that has a permit is a *holder*. Under load, the permits are counted by kind of command and by key
+    (`is_counting`). While fewer than `uncounted_max` permits are taken, any request would pass. An applicant may then call
+    `begin` without `enter`, and later `leave_uncounted` unless the node is counting by then.
     """
 
     __slots__ = (
@@ -139,11 +146,13 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0  # So many holders have ended since the last adjustment.
         self._adjusts = False
         self.dropped_total = self._admitted_total = 0
-        self._watched_until_ms = 0.0  # The requests that wait since an earlier time need no second look.
+        self._watched_until_ms = 0.0  # The requests that wait since an earlier time need no second check.
         node.peers.timers.add(self._watch_clients)
 
     def enter(self, applicant: Applicant) -> bool:
-        """Returns whether it has got a permit. If not, it waits for `admit` or `drop`."""
+        """Gives the applicant a permit if there is room, and returns True. Otherwise queues the applicant and returns False;
+        its `admit` or `drop` is called later.
+        """
         if len(self.holders) < self.uncounted_max:
             self.holders[applicant] = _Admitted(self._now.now_ms)
             return True
@@ -161,12 +170,16 @@ class AdmissionControl:
         return False
 
     def begin(self, applicant: Applicant, work: Work) -> None:
-        """Notes the work of an applicant that has a permit, or gives it one while they are not counted."""
+        """Records the work that an applicant begins under its permit. While permits are not counted, this call also gives it
+        the permit.
+        """
         # hot path
         self.holders[applicant] = work
 
     def leave_uncounted(self, applicant: Applicant) -> None:
-        """Takes its permit back, if it has one, while they are not counted."""
+        """Takes back the applicant's permit, if it has one. This is a quick form of `leave`, valid only while `is_counting`
+        is False.
+        """
         # hot path
         try:  # noqa: SIM105 - faster than `pop` or `suppress`
             del self.holders[applicant]
@@ -174,7 +187,9 @@ class AdmissionControl:
             pass
 
     def leave(self, applicant: Applicant) -> None:
-        """Takes its permit back, if it has one."""
+        """Takes back the applicant's permit, if it has one. While permits are counted, it also records whether the work has
+        ended in time, and admits waiting applicants.
+        """
         was_lent = self._lent_until_ms.pop(applicant, None) is not None
         if (work := self.holders.pop(applicant, None)) is not None and self.is_counting:
             kind, key = self._labels.pop(applicant)
@@ -187,13 +202,17 @@ class AdmissionControl:
             self._admit_waiting()
 
     def lend(self, applicant: Applicant) -> None:
-        """Lets a holder keep its permit for a while, although it may never `leave`."""
+        """Turns the applicant's permit, if it has one, into a loan, which is taken back after `LOAN_TIMEOUTS` request
+        timeouts. This is for a holder that may never call `leave`.
+        """
         if applicant in self.holders:
             self._lent_until_ms.setdefault(applicant, self._now.now_ms + LOAN_TIMEOUTS * self._timeout_ms)
             self._adjust_later()
 
     def end_loan(self, applicant: Applicant) -> bool:
-        """Returns whether a permit was lent to it. It keeps that one until it leaves."""
+        """Cancels the time limit that `lend` has put on the applicant's permit, and returns whether there was one. The
+        applicant keeps the permit until it calls `leave`.
+        """
         return self._lent_until_ms.pop(applicant, None) is not None
 
     @property
@@ -201,19 +220,27 @@ class AdmissionControl:
         return self._node.store.budget.load > BUSY_LOAD
 
     def note_hang_up(self, applicant: Applicant) -> None:
-        """Notes that the client of a request has closed its connection, if that request waits."""
+        """Notes that the client of a waiting applicant has closed its connection, so that the applicant may be dropped later.
+        Does nothing if the applicant is not waiting.
+        """
         if applicant in self.waiting:
             self._abandoned[applicant] = None
             self._prefer_newest_after(applicant)
 
     def withdraw(self, applicant: Applicant) -> None:
-        """Forgets a request that can no longer run, if it waits."""
+        """Removes an applicant that can no longer run from the queue, and counts it as dropped. Does nothing if the applicant
+        is not waiting.
+        """
         if applicant in self.waiting:
             self._dequeue(applicant)
             self._count_drop()
 
     def _watch_clients(self) -> float:
-        """Runs all the time, so that no request has to set a timer."""
+        """Lets each running or waiting request check whether its client is still waiting for the reply, and returns the time
+        of the next check.
+
+        This timer runs all the time, so that no request has to set a timer of its own.
+        """
         for holder, work in self.holders.items():
             holder.patience.watch(work.began_ms)
         for applicant, waiting in reversed(self.waiting.items()):
@@ -224,7 +251,9 @@ class AdmissionControl:
         return self._now.now_ms + WAITING_MS
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
-        """Without a key, it returns whether there is room for any."""
+        """Returns whether a request of this kind on this key may get a permit now. If `key` is None, the answer is for a key
+        that no holder uses.
+        """
         of_kind = self._of_kind.get(kind, 0)
         on_key = 0 if key is None else self._on_key.get(key, 0)
         return of_kind < KIND_PERMITS_MIN or len(self.holders) + of_kind + on_key < self.permits
@@ -246,7 +275,9 @@ class AdmissionControl:
         self._count(applicant, label)
 
     def _admit_waiting(self) -> None:
-        """The kind with the fewest permits chooses first."""
+        """Gives permits to waiting applicants for as long as there is room. The kind of command that holds the fewest permits
+        comes first.
+        """
         for kind in sorted(self._queues, key=lambda each: self._of_kind.get(each, 0)):
             while (applicant := self._next_of(kind)) is not None:
                 self._admitted_total += 1
@@ -254,7 +285,11 @@ class AdmissionControl:
                 applicant.admit()
 
     def _next_of(self, kind: str) -> Applicant | None:
-        """Returns a request that has room. Keys take turns."""
+        """Returns the next waiting applicant of this kind for which there is room, or None.
+
+        The keys take turns. Normally the oldest request of a key is chosen, but mostly the newest while clients are giving
+        up.
+        """
         if kind not in self._queues or not self._has_room(kind):
             return None
         keys = self._queues[kind]
@@ -281,7 +316,9 @@ class AdmissionControl:
         return self._now.now_ms - self.waiting[applicant].since_ms >= timeouts * self._timeout_ms
 
     def _prefer_newest_after(self, abandoned: Applicant) -> None:
-        """If clients leave after a long wait, the other old requests are likely to be in vain, too."""
+        """Lets the newest requests go first for one request timeout, if this applicant, whose client has left, has waited
+        long. The clients of the other old requests are then likely to leave, too.
+        """
         if self._has_waited(abandoned, NEWEST_FIRST_TIMEOUTS):
             self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
 
@@ -301,6 +338,9 @@ class AdmissionControl:
             self._node.after(ADJUST_MS, self._adjust)
 
     def _adjust(self) -> None:
+        """Drops the requests whose clients have left after a long wait, takes back expired loans, and fits the number of
+        permits to the load. It runs every `ADJUST_MS` until the node is at rest.
+        """
         now_ms = self._now.now_ms
         self._adjusts = False
         if self._abandoned:
@@ -326,9 +366,10 @@ class AdmissionControl:
             self._adjust_later()
 
     def _resize(self) -> None:
-        """Takes permits away while most holders are late, and adds some while they are short and holders end in time.
+        """Adjusts the number of permits: down while most holders are late, and up while permits are scarce and holders finish
+        in time. Without load, the number drifts back to `PERMITS_AT_REST`.
 
-        Holders that never end take nothing away, because they wait for something that others may not need.
+        Holders that never finish do not lower the number, because they wait for something that other requests may not need.
         """
         is_busy = self.is_busy
         taken = len(self.holders)

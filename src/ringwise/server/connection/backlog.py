@@ -11,7 +11,10 @@ from ringwise.wire.resp import Request
 
 
 class Backlog(deque[Request]):
-    """Holds them in their order. `go_on` runs them, and is called only as an input of a later turn."""
+    """Queues the commands that a client has sent and that have not begun, in their order.
+
+    The callback `go_on` runs the queued commands. It is called only in a later turn of the event loop, after `resume_later`.
+    """
 
     __slots__ = ("_go_on", "_transport", "_will_resume", "is_resumed", "read_ahead_bytes", "refused")
 
@@ -29,14 +32,16 @@ class Backlog(deque[Request]):
         self.extend(requests)
 
     def put_back(self, requests: Sequence[Request]) -> None:
-        """Puts commands that have to wait before all others."""
+        """Puts commands that cannot begin yet at the front of the backlog, in their order."""
         self.extendleft(reversed(requests))
 
     def take(self, count: int) -> list[Request]:
         return [self.popleft() for _ in range(count)]
 
     def refuse_from(self, is_refused: Callable[[Request], bool]) -> None:
-        """Removes the first command that `is_refused`, and all behind it."""
+        """Removes the first command for which `is_refused` is true, and all commands behind it. Their number is added to
+        `refused`.
+        """
         kept = [*takewhile(lambda request: not is_refused(request), self)]
         self.refused += len(self) - len(kept)
         self.clear()

@@ -9,11 +9,11 @@ from ringwise.server.errors import CommandError
 from ringwise.server.node_interface import Node
 from ringwise.wire.resp import ARGUMENT_OVERHEAD_BYTES, DEFAULT_LIMITS, Request
 
-BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # of memory, as for one request
+BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # A queue may take as much memory as one request.
 
 
 class Watch(NamedTuple):
-    """Keys as they were at WATCH."""
+    """Has a fingerprint of each watched key, taken at WATCH."""
 
     bucket: Bucket
     fingerprints: dict[bytes, bytes]
@@ -21,12 +21,12 @@ class Watch(NamedTuple):
 
 
 class CommandQueue:
-    """`failed`: one of the commands was refused, so EXEC refuses all of them."""
+    """Holds the commands between MULTI and EXEC. `failed` says that one of them was refused, so that EXEC refuses all of them."""
 
     __slots__ = ("_bytes", "commands", "failed", "node")
 
     def __init__(self, node: Node) -> None:
-        self.node = node  # with the bucket of the next command, if the connection is screened
+        self.node = node  # If rights are checked, this follows each queued SELECT to its bucket.
         self.commands: list[Request] = []
         self.failed = False
         self._bytes = 0

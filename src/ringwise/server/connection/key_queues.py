@@ -38,7 +38,11 @@ class QueuedWrite(Struct, eq=False):
 
 
 def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
-    """Returns none for a command that may hold back all others, as a transaction or a blocking pop does."""
+    """Returns the distinct keys of a write that can wait in the queues of its keys, while later commands pass it.
+
+    Returns an empty list for a command that cannot be queued, such as a read, a transaction, a blocking pop, or a write in a
+    grouped bucket. Only a deletion may have several keys.
+    """
     (command, line) = table.innermost(line)
     bucket = client.node.bucket
     if command is None or not command.role or command.barrier or "blocking" in command.flags or bucket.grouped:
@@ -51,14 +55,16 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
 
 
 class KeyQueues(dict[bytes, deque[QueuedWrite]]):
-    """Holds the queued writes of one connection, by key."""
+    """Holds, for each key, the writes of one connection that wait for earlier commands of that connection."""
 
     def add(self, write: QueuedWrite) -> None:
         for key in write.keys:
             self.setdefault(key, deque()).append(write)
 
     def go_on(self, client: Client, table: CommandTable) -> None:
-        """Starts the writes that wait no longer."""
+        """Starts each queued write that is due, is first in the queues of all its keys, and follows no unfinished update of
+        them.
+        """
         updating = client.order.updating
         for queue in [*self.values()]:
             while queue and self._may_start(queue[0], updating):
@@ -68,6 +74,7 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         return write.is_due and updating.isdisjoint(write.keys) and all(self[key][0] is write for key in write.keys)
 
     def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
+        """Starts the first write of a key's queue. If possible, the due writes behind it run with it in one shared step."""
         first = queue[0]
         due = takewhile(lambda each: each.is_due and each.may_share and len(each.keys) == 1, queue)
         lines = [each.line for each in islice(due, COMMANDS_MAX)]
@@ -87,7 +94,9 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
     def _end_shared(
         self, client: Client, table: CommandTable, writes: list[QueuedWrite], replies: list[bytes] | None
     ) -> None:
-        """Without replies, their step was refused, and they run one by one."""
+        """Answers the writes that have run in one shared step, and removes them from their queue. If `replies` is None, the
+        step was refused, and the writes run one by one from the next turn on.
+        """
         client.order.updating.discard(writes[0].keys[0])
         if replies is None:
             for write in writes:

@@ -7,7 +7,7 @@ from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN, OF_NOBODY, Rig
 
 
 class Login:
-    """Says whose connection it is. If the node has no admin password, every client is an admin."""
+    """Has the user of a connection and that user's rights. If the node has no admin password, every client is an admin."""
 
     __slots__ = (
         "_came_early",
@@ -27,7 +27,9 @@ class Login:
         self.reset(None, authenticated=False)
 
     def reset(self, document: Document | None, authenticated: bool) -> None:
-        """Makes the connection one of the default user."""
+        """Gives the connection the rights that the default user has in the topology document. `authenticated` says whether it
+        may run commands without AUTH.
+        """
         self.rights = default_rights(document)
         self._came_early = document is None  # The rights of that user are not known yet.
         self.authenticated = authenticated
@@ -43,9 +45,10 @@ class Login:
         self.was_admin |= self.is_admin
 
     def follow(self, document: Document | None, needs_no_login: bool) -> bool:
-        """Takes the rights that the user has in this document, and returns whether they have changed.
+        """Reloads the user's rights from the topology document, and returns whether they have changed.
 
-        The connection becomes nobody's if its user is removed, or if it turns out that it should have sent a password.
+        The connection loses all rights (`OF_NOBODY`) if its user is removed, or if it was let in before the document was
+        known and turns out to need a password.
         """
         before = self.rights
         rights = before if self.has_admin_password else rights_of(document, before.name)
@@ -69,5 +72,7 @@ class Login:
 
     @property
     def visible_user(self) -> bytes | None:
-        """Returns the one user whose connections and slow commands it may see (P5), or None if it may see all."""
+        """Returns the only user whose connections and slow commands this client may see, or None if the client may see those
+        of all users (P5).
+        """
         return self.rights.name if self.rights.is_confined else None

@@ -15,7 +15,7 @@ from typing import Protocol
 from ringwise.core.cluster.ring import HASHTAG, tag_of
 from ringwise.wire.resp import Request
 
-ALL_KEYS = b""  # in `Order.updating`. No key is empty
+ALL_KEYS = b""  # In `Order.updating`, this holds back all commands. No real key is empty.
 
 
 class Batch(Protocol):
@@ -23,7 +23,7 @@ class Batch(Protocol):
 
 
 class Row(Protocol):
-    """Of a command in the table (execute/call.py)."""
+    """Has what the ordering needs to know of a command's row in the command table (execute/call.py)."""
 
     name: str
     barrier: bool
@@ -34,7 +34,10 @@ class Row(Protocol):
 
 
 class Order:
-    """The plain GET and SET of a pipeline use `reading` directly."""
+    """Tracks the keys that a connection is reading and updating, and tells whether a later command has to wait for them.
+
+    The plain GET and SET of a pipeline use `reading` directly.
+    """
 
     __slots__ = ("reading", "updating")
 
@@ -43,7 +46,11 @@ class Order:
         self.updating: set[bytes] = set()  # keys of unfinished steps and plans
 
     def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
-        """Whether a command that follows no update may begin, in this batch. `is_first`: all earlier ones are answered."""
+        """Returns whether a command may begin now, and records the keys of a read as being read by `batch`.
+
+        A write waits for unanswered reads of its keys. A barrier, such as WAIT, waits until all earlier commands are
+        answered, which `is_first` says. The caller has already checked `follows_update`.
+        """
         if command.barrier and not is_first:
             return False
         if command.only_reads:
@@ -53,12 +60,20 @@ class Order:
         return not (self.reading and self.follows_read(command, line))
 
     def follows_read(self, command: Row, line: Request) -> bool:
-        """MULTI and scripts may be about any key."""
+        """Returns whether a key of the command has an earlier read whose reply is not sent yet. A MULTI or a script may use
+        any key, so every such read counts for them.
+        """
         keys = self.reading if command.is_script or command.name == "multi" else command.keys_of(line)
         return any(batch.replies for batch in map(self.reading.get, keys) if batch is not None)
 
     def follows_update(self, command: Row | None, line: Request) -> bool:
-        """A script may use other keys of its group, too (R12), and so may one that is under way on the name of the group."""
+        """Returns whether a command has to wait for an unfinished update of this connection. `command` is None for an unknown
+        command.
+
+        A command waits for an update of one of its keys, and for one that holds back all commands. A MULTI waits for any
+        update. A script may also use keys of its group that it has not declared (R12), so hash tags make scripts and other
+        commands wait for each other.
+        """
         updating = self.updating
         if command is None or ALL_KEYS in updating or not updating:
             return ALL_KEYS in updating
@@ -71,5 +86,6 @@ class Order:
         return False
 
     def forget_sent(self) -> None:
+        """Forgets the reads whose replies have been sent."""
         for key in [key for key, batch in self.reading.items() if not batch.replies]:
             del self.reading[key]

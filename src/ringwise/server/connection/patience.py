@@ -20,9 +20,10 @@ UNHEALTHY_TIMEOUTS = 0.5  # No write waits for so many request timeouts in a hea
 
 
 class Patience:
-    """Follows one connection, or one HTTP request. The connection has existed since `opened_ms` at the earliest.
+    """Tells whether the client of one connection or HTTP request has given up waiting for its writes (R22).
 
-    `answered_ms` returns the time at which one of its commands has last ended.
+    The connection has existed since `opened_ms` at the earliest. `answered_ms` returns the time at which one of its commands
+    has last ended.
     """
 
     __slots__ = ("_answered_ms", "_has_closed", "_limit_ms", "_node", "_now", "_opened_ms", "has_left", "is_waiting")
@@ -50,17 +51,23 @@ class Patience:
         return now.now_ms < now.old_input_until_ms and self._opened_ms < now.pause_ended_ms
 
     def watch(self, began_ms: float) -> None:
-        """Checks whether the client waits for the commands that have begun at this time."""
+        """Sets `is_waiting` if the client is still connected after `WAITING_MS` without a reply. `began_ms` is the time at
+        which its commands began.
+        """
         if not self.is_waiting and self._now.now_ms - max(began_ms, self._answered_ms()) >= WAITING_MS:
             self.is_waiting = not self._has_closed()
 
     def end_wait(self) -> None:
-        """Notes that the client's wait is over, and whether it has closed before."""
+        """Notes that the client's wait for a reply is over. If the client was seen to wait and has closed its connection
+        since, it counts as having given up (`has_left`).
+        """
         self.has_left |= self.is_waiting and self._has_closed()
         self.is_waiting = False
 
     def has_given_up(self, began_ms: float) -> bool:
-        """Returns whether a write that has begun at this time is abandoned."""
+        """Returns whether the client may have given up a write that began at `began_ms`. That is so if the client has closed
+        its connection after a wait, or if this node has paused since the write began.
+        """
         # hot path
         now = self._now
         if self.is_waiting or (now.now_ms - began_ms > self._limit_ms and self._has_waited_long(began_ms)):
@@ -68,7 +75,11 @@ class Patience:
         return self.has_left or began_ms < now.pause_ended_ms
 
     def _has_waited_long(self, began_ms: float) -> bool:
-        """Leaves out the time behind the client's own commands, behind long steps, and in which this node was slow."""
+        """Returns whether a write that began at `began_ms` has waited for longer than any write does in a healthy cluster.
+
+        Time behind the client's own earlier commands or behind long steps does not count, nor does time in which this node
+        was slow or paused.
+        """
         now = self._now
         since_ms = self._node.long_steps.any_since_ms(max(began_ms, self._answered_ms()))
         is_long = now.now_ms - since_ms > self._limit_ms * now.slowness

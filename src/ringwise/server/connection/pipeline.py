@@ -52,7 +52,9 @@ _SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # T
 
 
 def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
-    """Returns the name, key, value and expiry of `SET key value EX time` and its kin. The expiry is -1 for anything else."""
+    """Parses `SET key value EX|PX time`, SETEX or PSETEX, and returns the command's name, the key, the value and the expiry
+    in wall-clock milliseconds. The expiry is -1 if the command has any other form, which the command table has to handle.
+    """
     # hot path
     if len(arguments) == 5:
         name, key, value, option, time = arguments
@@ -66,6 +68,7 @@ def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes
 
 
 def _not_while_listening(command: Command, arguments: Request) -> bytes:
+    """Returns Redis's error for a command that a subscriber may not send in RESP2."""
     name = (
         f"{command.name}|{printable(arguments[1].lower())}" if command.subcommands and arguments[1:] else command.name
     )
@@ -111,12 +114,16 @@ class Pipeline:
 
     @property
     def is_busy(self) -> bool:
-        """Returns whether anything is still unanswered, and does not wait for another client."""
+        """Returns whether the connection has unanswered commands. Returns False while a blocking command, such as BLPOP, only
+        waits for another client.
+        """
         blocked = self._replies.blocked
         return bool(self._replies.batches or self._backlog) and (blocked is None or blocked.is_trying)
 
     def new_batch(self) -> ReplyBatch:
-        """Queues a batch with one slot, for a command that the slow log and the statistics of errors must not name."""
+        """Appends a batch with one reply slot to the reply queue, and returns it. The batch has no request, so the slow log
+        and the statistics of errors cannot name its command.
+        """
         batch = lone_slot(self._client, self._client.now.now_ms)
         self._replies.add(batch, 1)
         return batch
@@ -201,7 +208,11 @@ class Pipeline:
         client.activity.note(name, key)
 
     def _run_by_table(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Runs a command by the table, unless it has to wait. Returns whether the next one may run."""
+        """Starts `requests[index]` through the command table, and returns whether the next request may run in the same batch.
+
+        If it returns False, the requests that have not begun are back in the backlog. The command itself may be among them,
+        or wait in the queue of its key, or run in a shared step with the next ones.
+        """
         # hot path
         client = self._client
         table = self._table
@@ -245,6 +256,9 @@ class Pipeline:
         return bool(subscriber.topics) and (subscriber.is_listening or self._replies.batches[-1] is not batch)
 
     def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Returns whether `requests[index]` may begin now. A read needs room in the window, a write waits for unanswered
+        reads of its keys, and a barrier waits for all earlier commands.
+        """
         command, line = self._table.innermost(requests[index])
         if command is None:
             return True
@@ -257,21 +271,27 @@ class Pipeline:
         return self._window.may_read(len(self._reading), len(self._admission.holders))
 
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Returns whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
+        """Returns whether all commands before `requests[index]` are known to be answered. In the middle of a batch, that is
+        known only if the previous command is an answered barrier, such as WAIT.
+        """
         if index:
             before, _ = self._table.innermost(requests[index - 1])
             return batch.replies[index - 1] is not None and before is not None and before.barrier
         return self._replies.is_answered_besides(batch)
 
     def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> None:
-        """Lets the requests from `index` on wait in the backlog."""
+        """Moves the requests from `index` on to the front of the backlog, and removes their reply slots from the batch."""
         self._backlog.put_back(requests[index:])
         self._replies.cut(batch, index)
 
     # The modes of a connection.
 
     def _mute_first(self, requests: list[Request]) -> list[bytes | None]:
-        """Keeps only the first request, for CLIENT REPLY, and returns its slot. A subscription is always confirmed."""
+        """Prepares the first request to run without a reply, as CLIENT REPLY has asked, and returns its list of one reply
+        slot. The other requests move from `requests` to the backlog.
+
+        The slot drops its reply, except for subscriptions, RESET and CLIENT REPLY ON, which are always answered.
+        """
         self._backlog.put_back(requests[1:])
         del requests[1:]
         self._replies.mute(self._replies.muted - 1)
@@ -280,7 +300,9 @@ class Pipeline:
         return [None] if is_answered else Muted([None])
 
     def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
-        """Runs the commands of a subscriber in RESP2."""
+        """Runs the commands of a subscriber in RESP2, and answers those that a subscriber may not send with an error. When
+        the client stops listening, the remaining commands go to the backlog.
+        """
         client = self._client
         for index, arguments in enumerate(requests):
             command = self._table.find(arguments[0])
@@ -299,7 +321,11 @@ class Pipeline:
         client.activity.note(client.activity.last_command, b"")
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch, start: int = 0) -> None:
-        """Takes the commands between MULTI and EXEC. The requests before `start` have begun."""
+        """Adds the requests from `start` on to the queue of the open MULTI, and runs those that are not queued, such as EXEC.
+
+        EXEC waits in the backlog until the commands before the MULTI are answered. The requests behind the end of the
+        transaction go to the backlog, too.
+        """
         client = self._client
         table = self._table
         activity = self._client.activity
@@ -338,9 +364,10 @@ class Pipeline:
     # Writes that the client may have given up.
 
     def _before_abandoned_write(self, requests: list[Request]) -> list[Request]:
-        """Returns the requests before the first write that the client may have given up. The others go to the backlog.
+        """Returns the requests before the first write that the client may have given up, and moves the others to the backlog.
 
-        If that write is the first request, the connection ends. A client that is still there takes this for a restart.
+        If that write is the first request, the connection ends. A client that is still there takes this for a restart of the
+        node.
         """
         patience = self._patience
         if not (patience.has_left or patience.may_bring_old_requests):
@@ -364,9 +391,10 @@ class Pipeline:
     # Commands that wait for earlier updates.
 
     def follows_update(self, request: Request) -> bool:
-        """Returns whether a command has to wait for an unfinished update, or for a queued write.
+        """Returns whether a command has to wait for an unfinished update or a queued write of this connection.
 
-        A command without keys may change the meaning of a queued write, and a script may use any key.
+        Two kinds of command wait for all queued writes: one without keys, which may change their meaning, and a script, which
+        may use any key.
         """
         command, line = self._table.innermost(request)
         if self.queued:
@@ -376,8 +404,9 @@ class Pipeline:
         return self._client.order.follows_update(command, line)
 
     def queue_behind_update(self) -> bool:
-        """Queues the first command of the backlog if it is a write that waits only for earlier ones of its own keys.
-        Returns whether it has done so."""
+        """Moves the first command of the backlog to the queues of its keys, if it is a write that waits only for earlier
+        writes of those keys. Later commands can then pass it. Returns whether the command was moved.
+        """
         client = self._client
         line = self._backlog[0]
         if (
@@ -397,7 +426,9 @@ class Pipeline:
         return True
 
     def next_wave(self) -> None:
-        """Starts the queued writes that wait no longer. They have left the backlog, so they run even if the client has gone."""
+        """Starts the queued writes whose earlier commands are answered by now. Queued writes have left the backlog, so they
+        run even if the client has gone; a timer then calls this method again.
+        """
         client = self._client
         self._waves.go_on()
         self.queued.go_on(client, self._table)
@@ -405,7 +436,9 @@ class Pipeline:
             client.node.after(CLOSED_CHECK_MS, self.next_wave)
 
     def _must_wait(self, role: int, batch: ReplyBatch, index: int) -> bool:
-        """Returns whether a write has to wait for its wave. In a grouped bucket, all writes keep their order anyway."""
+        """Returns whether a write with this role has to wait for earlier writes on other keys, as a push or a deletion does
+        (waves.py). In a grouped bucket it never has to, because all writes there keep their order anyway.
+        """
         return (
             role >= HANDS_OVER
             and not self._client.node.bucket.grouped
@@ -421,7 +454,9 @@ class Pipeline:
             write.note_due()
 
     def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
-        """Answers the commands of a shared step, which are still at the head of the backlog. None says that it was refused."""
+        """Answers the commands that have run together in one step, and resumes the backlog, at whose head they still are. If
+        `replies` is None, the step was refused, and the commands run one by one instead.
+        """
         self._updating.discard(ALL_KEYS)
         if self._client.transport.closing:
             return
@@ -434,7 +469,7 @@ class Pipeline:
         self._backlog.resume_later()
 
     def _take_batch(self, count: int, began_ms: float) -> ReplyBatch:
-        """Takes so many commands from the backlog, and gives them their slots."""
+        """Takes `count` commands from the backlog, queues a batch with their reply slots, and returns the batch."""
         client = self._client
         batch = ReplyBatch(client, self._backlog.take(count), began_ms, [None] * count)
         self._replies.add(batch, count)

@@ -36,7 +36,9 @@ class Profile:
         self.reads_replicas = reads_replicas
 
     def note_came_for_replica(self) -> None:
-        """Notes that the client is in no cluster mode, although it uses that port. It gets no MOVED, and all keys in a scan."""
+        """Notes that Sentinel has sent this client to the cluster port as to a replica. Such a client is not in cluster mode,
+        so it gets no MOVED, and its scans list all keys.
+        """
         self.on_cluster_port = False
         self.came_for_replica = True
 
@@ -59,12 +61,14 @@ class Activity:
         self.last_argument = b""  # This is the first argument of that command, which is mostly its key.
 
     def note(self, command: bytes, argument: bytes) -> None:
-        """Notes the last command of a batch."""
+        """Records the last command of a batch and its first argument, and marks the connection as active now."""
         # hot path
         self.active_ms = self._now.wall_ms
         self.last_command = command
         self.last_argument = argument
 
     def note_command(self, command: bytes) -> None:
-        """Notes the name of a command before it runs, for what that command shows or logs."""
+        """Records the name of a command before it runs, so that the command sees itself in what it shows or logs, as CLIENT
+        LIST does.
+        """
         self.last_command = command

@@ -26,7 +26,7 @@ from ringwise.server.execute.call import CommandTable
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Request
 
-SAMPLE_MS = 2.0  # a node looks at one command in this time
+SAMPLE_MS = 2.0  # A node checks one command in this time.
 SLOT_PAUSE_MS = 2000.0
 PIPELINE_MS = 60_000.0  # the longest pipeline of redis-py that stays in order
 AWAITED_MAX = 1024
@@ -37,7 +37,9 @@ FOLLOW_IN_PIPELINES = ("redis-py", "node-redis", "Lettuce")
 
 
 class Redirector:
-    """Stands before the pipeline of a connection, and passes on the commands that get no MOVED."""
+    """Answers some commands of a connection to the cluster port with MOVED, so that its client reloads an old slot map. It
+    passes all other commands on to the pipeline.
+    """
 
     __slots__ = ("_backlog", "_client", "_clients", "_now", "_pipeline", "_profile", "_redirects", "_table")
 
@@ -60,7 +62,11 @@ class Redirector:
             self._pipeline.run(requests)
 
     def _run_or_redirect(self, requests: list[Request]) -> None:
-        """Redirects a command only after those before it were run, since they may begin a MULTI or select a bucket."""
+        """Runs the requests up to the first one that is to get MOVED, and puts the rest back into the backlog. If that
+        request is the very first, it is redirected now.
+
+        A command is redirected only after those before it were run, since they may begin a MULTI or select a bucket.
+        """
         is_alone = (
             len(requests) == 1
             and self._client.transport.is_reading
@@ -83,7 +89,9 @@ class Redirector:
             self._redirect(requests[0], may_repeat)
 
     def _redirect(self, arguments: Request, may_repeat: bool) -> None:
-        """Answers MOVED, unless the command has had it often enough."""
+        """Answers a command on a redirected slot with MOVED, or runs the command if it has already got MOVED often enough.
+        `may_repeat` says that the client may be repeating a command that was redirected before.
+        """
         slot = self._slot_of(arguments)
         command = hash(tuple(arguments))
         reply, _, awaited = self._redirects[slot]
@@ -100,7 +108,11 @@ class Redirector:
         self._pipeline.new_batch().fill(0, reply)
 
     def _slot_of(self, arguments: Request) -> int | None:
-        """Returns None if the command is never redirected. Libraries do not know where the keys of RW.* commands are."""
+        """Returns the slot of the command's first key, or None if the command is never redirected.
+
+        That holds for commands without keys, in a MULTI or in another bucket, and for RW.* commands, whose keys client
+        libraries cannot find.
+        """
         command = self._table.find(arguments[0])
         if command is None or not command.accepts(len(arguments)) or command.name.startswith("rw."):
             return None
@@ -110,7 +122,9 @@ class Redirector:
         return slot_of(keys[0]) if keys else None
 
     def _sample(self, requests: list[Request], is_alone: bool) -> bool:
-        """Returns whether the last command is to get MOVED. If it is the only one, this begins a redirect."""
+        """Checks now and then whether the last request shows that the client's slot map is old, and returns whether that
+        request is to get MOVED. If it is the only request, this also begins the redirect of its slot.
+        """
         now_ms = self._now.now_ms
         clients = self._clients
         if (
@@ -133,6 +147,9 @@ class Redirector:
         return False
 
     def _has_old_map(self, cluster: ClusterMap, slot: int, arguments: Request) -> bool:
+        """Returns whether the client seems to have an old slot map, mostly because it has sent this command to a node that is
+        not the slot's primary.
+        """
         if self._client.node.id not in cluster.members:
             return False
         if self._profile.library_name.startswith("node-redis"):  # it would dial a lost node for ever

@@ -14,11 +14,11 @@ CONNECTION_PAUSE_MS = 50.0
 class Redirect(NamedTuple):
     reply: bytes
     end_ms: float
-    awaited: Counter[int]  # The command with each hash has got the reply so often. A command that is served leaves.
+    awaited: Counter[int]  # This counts the MOVED replies by the hash of the command, until that command is served.
 
 
 class Redirects(dict[int | None, Redirect]):
-    """Holds them by slot, the oldest first."""
+    """Maps each slot for which a connection gets MOVED to its redirect, the oldest first."""
 
     __slots__ = ("paused_until_ms", "primaries")
 
@@ -28,7 +28,9 @@ class Redirects(dict[int | None, Redirect]):
         self.primaries: set[NodeId] = set()  # The map of the client has these, as far as the node knows.
 
     def pause(self, now_ms: float, primaries: set[NodeId]) -> None:
-        """Gives the client time to read the map with these primaries."""
+        """Holds off new redirects for `CONNECTION_PAUSE_MS`, so that the client has time to read the slot map, and records
+        the primaries of that map.
+        """
         self.paused_until_ms = now_ms + CONNECTION_PAUSE_MS
         self.primaries = primaries
 

@@ -80,7 +80,11 @@ class _Pushes:
 
 
 class ReplyQueue:
-    """Holds the batches of one connection. It never calls `session`, but puts it on the node's list for the end of the turn."""
+    """Queues the replies of one connection in batches, so that they leave in the order of the requests. Each request has a
+    *slot*, which is None until it is answered.
+
+    The queue never calls `session`, but puts it on the node's list of sessions to flush at the end of the turn.
+    """
 
     __slots__ = (
         "_count_slow_subscriber",
@@ -126,12 +130,13 @@ class ReplyQueue:
         self.slots = 0  # The batches have so many slots for requests.
         self.is_dirty = False  # The session is in `node.dirty`.
         self.flushed_ms = -inf
-        self.blocked: BlockedCommand | None = None  # It has the last slot.
+        self.blocked: BlockedCommand | None = None  # A blocked command always has the last slot.
         self.muted: float = 0  # So many coming commands get no reply, by CLIENT REPLY.
         self.is_amid_reply = False  # Some pieces of a reply are written, so nothing else may be.
         self.collected_bytes = 0  # Unfinished replies that have to be whole take so much (execute/long_replies.py).
-        self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # The key is a batch and an index.
-        self._large: dict[tuple[object, int], Callable[[], None]] = {}  # It is the same for `when_writable`.
+        # These have the callbacks of `after_earlier` and of `when_writable`, by batch and index.
+        self._deferred: dict[tuple[object, int], Callable[[], None]] = {}
+        self._large: dict[tuple[object, int], Callable[[], None]] = {}
 
     # Slots.
 
@@ -141,7 +146,9 @@ class ReplyQueue:
         self.slots += slots
 
     def cut(self, batch: Batch, index: int) -> None:
-        """Removes the slots of the last batch from `index` on, because their commands have to wait."""
+        """Removes the reply slots from `index` on, because their commands have to wait. `batch` must be the last batch, and
+        leaves the queue if it has no slot left.
+        """
         self.slots -= len(batch.replies) - index
         del batch.replies[index:]
         if not batch.replies:
@@ -149,7 +156,7 @@ class ReplyQueue:
             self.muted += isinstance(batch.replies, Muted)
 
     def ask_for_flush(self) -> None:
-        """Asks for a flush at the end of this turn. The queue must not be dirty yet."""
+        """Asks the node to flush the session at the end of this turn. The caller has to check that `is_dirty` is False."""
         # hot path
         self.is_dirty = True
         self._dirty.append(self._session)
@@ -163,11 +170,11 @@ class ReplyQueue:
         return self.batches[-1].replies if self.batches else []
 
     def is_answered_besides(self, batch: Batch) -> bool:
-        """Returns whether all other batches have their replies."""
+        """Returns whether every queued batch other than `batch` has all its replies."""
         return not any(None in each.replies for each in self.batches if each is not batch)
 
     def mute(self, commands: float) -> None:
-        """Drops the replies to so many coming commands."""
+        """Sets the number of coming commands whose replies are dropped, for CLIENT REPLY. The number may be infinite."""
         self.muted = commands
 
     def count_collected(self, size_bytes: int) -> None:
@@ -183,7 +190,8 @@ class ReplyQueue:
     # What no request has asked for.
 
     def push(self, message: bytes) -> None:
-        """Queues a message behind the replies to all commands that have begun, such as the confirmation of its subscription.
+        """Queues a message that no request has asked for, such as a published one, behind the replies to all commands that
+        have begun. So a message follows the confirmation of its subscription.
 
         The message passes a blocked command. If the client has too much to read already, the connection ends.
         """
@@ -204,7 +212,9 @@ class ReplyQueue:
             self._transport.kill()
 
     def end_with(self, errors: bytes) -> None:
-        """Lets the connection end after the replies to all commands that have begun, and after these errors, if there are any."""
+        """Closes the connection once all commands that have begun are answered. The encoded `errors`, which may be empty, are
+        sent last.
+        """
         self._transport.close_when_answered()
         last = _Pushes(self._now.now_ms, len(errors))
         last.add(errors)
@@ -216,20 +226,26 @@ class ReplyQueue:
     # Replies that are made only when it is their turn.
 
     def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """Calls `answer`, which fills that slot, when all earlier commands are answered, or the connection ends."""
+        """Calls `answer` as soon as all commands before slot `index` of `batch` are answered, or the connection ends.
+        `answer` has to fill that slot.
+        """
         if batch in self.batches and self._first_unanswered() != (batch, index):
             self._deferred[batch, index] = answer
         else:
             answer()
 
     def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """Calls `answer` when all earlier commands are answered, in a turn of its own, and only while the client reads."""
+        """Calls `answer`, which makes a large reply for slot `index` of `batch`, when all earlier commands are answered and
+        the client is reading. The call gets a turn of its own, and never comes if the connection closes.
+        """
         if batch in self.batches:
             self._large[batch, index] = answer
             self._transport.in_next_turn(self._run_deferred)
 
     def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
-        """Writes a long reply, at most one piece in each turn. `reply` then fills its slot with the unwritten rest."""
+        """Writes the long reply for slot `index` of `batch` to the socket in pieces, at most one in each turn. At the end, it
+        calls `reply` to fill the slot: with b"", or with an error if the source fails before its first piece.
+        """
         self.when_writable(batch, index, partial(self._ask_for_piece, batch, index, pieces, reply))
 
     @property
@@ -272,7 +288,9 @@ class ReplyQueue:
     # The end of a turn, and of the connection.
 
     def begin_flush(self) -> Batch | None:
-        """Notes that the flush has come. If there is just one batch and that is answered, removes it and returns it."""
+        """Begins a flush by clearing the dirty flag. If the queue has just one batch and that is fully answered, removes the
+        batch and returns it. Otherwise returns None, and the caller uses `take_ready`.
+        """
         # hot path
         self.is_dirty = False
         self.flushed_ms = self._now.now_ms
@@ -289,7 +307,7 @@ class ReplyQueue:
         return batch
 
     def take_ready(self) -> bytes:
-        """Removes the replies that have nothing unanswered before them, and returns them."""
+        """Removes the replies that have no unanswered command before them, and returns them joined for the socket."""
         batches = self.batches
         parts: list[bytes] = []
         while batches:
@@ -315,12 +333,14 @@ class ReplyQueue:
         return b"".join(parts)
 
     def _has_messages_behind_blocked(self) -> bool:
-        """Returns whether the first batch has the blocked command, and only messages follow it."""
+        """Returns whether the first batch has a blocked command, such as BLPOP, and only pushed messages follow it."""
         is_followed = len(self.batches) == 2 and isinstance(self.batches[1], _Pushes)
         return is_followed and self.blocked is not None and not self._transport.closing
 
     def end_deferred(self) -> None:
-        """Runs the deferred answers of a closed connection, and drops its large replies. Queued writes may wait for either."""
+        """Settles the postponed replies of a closed connection: it runs the callbacks of `after_earlier`, and fills the slots
+        of large replies with b"". Queued writes may be waiting for either.
+        """
         for batch in self.batches if self._deferred or self._large else ():
             for index in range(len(batch.replies)):
                 if answer := self._deferred.pop((batch, index), None):

@@ -37,23 +37,26 @@ from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Request, RequestParser, limits
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
 # checked.
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
-BLOCKED_BYTES_MAX = (
-    64 * 1024
-)  # So much is read behind a blocked command, so that the node notices if its client leaves.
+# So much is read behind a blocked command, so that the node notices if its client leaves.
+BLOCKED_BYTES_MAX = 64 * 1024
 
 
 def _awaits_only_exec(replies: list[bytes | None]) -> bool:
-    """Returns whether the client has sent a whole transaction at once, and nothing else. Its replies are then one write."""
+    """Returns whether these reply slots belong to one whole transaction, from MULTI to EXEC, in which only EXEC is
+    unanswered. The flush then waits for EXEC, so that all replies leave in one write.
+    """
     return len(replies) > 2 and replies[1] is QUEUED and replies == [OK, *[QUEUED] * (len(replies) - 2), None]
 
 
 class Session:
-    """Puts the parts of one connection together, and takes its events.
+    """Is one client connection without its socket. It puts the parts of the connection together, and handles its events.
 
-    The shell calls `receive`, `pause_writing` and `resume_writing` as the client reads too slowly and catches up, `hung_up`, and
-    `closed`. The node calls `flush`. transport.py describes the functions that the shell gives. `has_closed` tells whether the
-    client has closed, even if its last requests are unread. The connection may have existed since `opened_ms`, which is the
-    present time by default.
+    The *shell*, which owns the socket, calls `receive`, `hung_up` and `closed`. It also calls `pause_writing` when the client
+    reads too slowly, and `resume_writing` when the client catches up. The node calls `flush`. transport.py describes the
+    functions that the shell gives.
+
+    `has_closed` tells whether the client has closed, even if its last requests are unread. The connection may have existed
+    since `opened_ms`, which is the present time by default.
     """
 
     __slots__ = (
@@ -152,11 +155,13 @@ class Session:
     # What the shell calls.
 
     def authenticate(self, rights: Rights) -> None:
-        """Makes the connection one of this user, without a password."""
+        """Logs the connection in as the user with these rights, without checking a password."""
         self.client.authenticate(rights)
 
     def busy(self) -> bool:
-        """Returns whether anything is still unanswered, and does not wait for another client."""
+        """Returns whether the connection has unanswered commands. Returns False while a blocking command, such as BLPOP, only
+        waits for another client.
+        """
         return self._pipeline.is_busy
 
     def is_idle(self) -> bool:
@@ -165,7 +170,7 @@ class Session:
         return not (self._replies.batches or self._backlog or client.subscriber.topics or client.id in self._monitors)
 
     def receive(self, data: bytes) -> None:
-        """Takes bytes from the client."""
+        """Parses bytes from the client, and starts the commands in them. Commands that cannot begin yet go to the backlog."""
         # hot path
         transport = self._transport
         if transport.closing:
@@ -196,7 +201,9 @@ class Session:
             self._update_reading()
 
     def flush(self) -> None:
-        """Writes the replies that are ready and have nothing unanswered before them."""
+        """Writes the replies that are ready and have no unanswered command before them. Then resumes the backlog, or closes a
+        connection that is ending. The permit is given back when all commands are answered.
+        """
         # hot path
         replies = self._replies
         transport = self._transport
@@ -241,7 +248,9 @@ class Session:
             self._backlog.resume_later()
 
     def hung_up(self) -> bool:
-        """Notes that the client sends nothing more. Returns whether the connection has to stay for commands that wait."""
+        """Notes that the client has closed its sending side. Returns whether the connection has to stay open, because
+        commands still wait in the backlog and no command is blocked.
+        """
         if not self._backlog or self._replies.blocked is not None:
             return False
         self._permit.note_hang_up()
@@ -249,7 +258,9 @@ class Session:
         return True
 
     def closed(self) -> None:
-        """Notes that the connection is closed. The node finishes the operations that are under way, without a reply."""
+        """Cleans up after the socket is closed, and drops the backlog. The node finishes the operations that are under way,
+        without a reply.
+        """
         self.client.note_closed()
         self._backlog.clear()
         if self._queued:
@@ -274,7 +285,7 @@ class Session:
         self._update_reading()
 
     def _drain(self) -> None:
-        """Runs the backlog until a command has to wait."""
+        """Starts the commands of the backlog, in their order, until one has to wait."""
         backlog = self._backlog
         transport = self._transport
         pipeline = self._pipeline
@@ -304,7 +315,12 @@ class Session:
             self._window.count(before - len(backlog))
 
     def _update_reading(self) -> None:
-        """Refuses input that cannot be parsed, and lets the socket be read only while the backlog is empty."""
+        """Pauses or resumes the reading of the socket. It is read while the backlog is empty, and a little beyond that to
+        notice a client that leaves.
+
+        Once the backlog is empty, this also ends a connection whose input could not be parsed, or whose last commands were
+        refused.
+        """
         backlog = self._backlog
         problem = self._parser.error
         if self._transport.closing:
@@ -322,7 +338,9 @@ class Session:
     # Replies.
 
     def _take_ready(self) -> bytes:
-        """Returns the replies that can be written while others are missing, and lets what has waited for them go on."""
+        """Removes and returns the replies that can be written now, although later ones may be missing. Also schedules the
+        deferred replies and the queued writes, which may have waited for them.
+        """
         replies = self._replies
         data = b""
         if not replies.is_amid_reply:

@@ -11,7 +11,7 @@ from ringwise.server.connection.transport import Transport
 
 
 class Subscriber:
-    """Stands for one connection at the broker, and as the target of invalidations."""
+    """Has the pub/sub subscriptions of one connection, and receives its messages and cache invalidations."""
 
     __slots__ = (
         "_broker",
@@ -37,7 +37,7 @@ class Subscriber:
         self.login = login
         self._profile = profile
         self.protocol = 2  # Its messages are encoded in this version.
-        self.topics: dict[bytes, dict[bytes, None]] = {}  # Each kind of which it has any topics has their names.
+        self.topics: dict[bytes, dict[bytes, None]] = {}  # the subscribed names by kind; a kind without any is absent
         self.is_listening = False  # It is a subscriber in RESP2, which may send only a few commands.
 
     @property
@@ -52,7 +52,7 @@ class Subscriber:
         self._update_listening()
 
     def count(self, kind: bytes) -> int:
-        """Returns the number of its subscriptions of this kind."""
+        """Returns the number of the connection's subscriptions of this kind: channels, patterns or shard channels."""
         return len(self.topics.get(kind, ()))
 
     def subscribe(self, kind: bytes, name: bytes) -> None:

@@ -19,11 +19,13 @@ from ringwise.wire.resp import Request
 
 CHANNEL = b"__redis__:invalidate"
 OWN_WRITES_MAX = 1_024
-KEYS_AT_ONCE = 1_000  # in one message
+KEYS_AT_ONCE = 1_000  # One invalidation message has at most so many keys.
 
 
 class Tracker:
-    """Its attributes are the options of CLIENT TRACKING."""
+    """Implements CLIENT TRACKING for one connection: it registers the keys that the client reads, and sends the client their
+    invalidations. Its public attributes are mostly the options of that command.
+    """
 
     def __init__(self, node: Node, subscriber: Subscriber, is_broadcast: bool) -> None:
         self._node = node
@@ -31,11 +33,11 @@ class Tracker:
         self._login = subscriber.login
         self.is_broadcast = is_broadcast
         self.prefixes: list[bytes] = []
-        self.target: Subscriber | None = None  # of REDIRECT
+        self.target: Subscriber | None = None  # the connection that REDIRECT has named
         self.is_opt_in = self.is_opt_out = self.skips_own = False
-        self.is_asked = False  # by CLIENT CACHING, for the next command or transaction
+        self.is_asked = False  # CLIENT CACHING was sent for the next command or transaction.
         self.has_lost_target = False
-        self.has_tracked_last = False  # the last command
+        self.has_tracked_last = False  # The reads of the last command or transaction are tracked.
         self._cached: set[int] = set()  # the numbers of the buckets whose keys the client may have
         self._changes: list[tuple[tuple[int, bytes], set[bytes]]] = []  # bucket and key, with the checksums
         # For NOLOOP: the keys that it has written and not read since, with the checksum once the write has ended.
@@ -46,7 +48,9 @@ class Tracker:
     def set_options(
         self, prefixes: list[bytes], target: Subscriber | None, *, opt_in: bool, opt_out: bool, skips_own: bool
     ) -> None:
-        """Takes the options of a CLIENT TRACKING ON. Its prefixes are added to the earlier ones."""
+        """Applies the options of a CLIENT TRACKING ON. The prefixes are added to the earlier ones, and the other options
+        replace theirs.
+        """
         self.prefixes += prefixes
         self.target = target
         self.has_lost_target = False
@@ -55,7 +59,9 @@ class Tracker:
         self.skips_own = skips_own
 
     def is_passive_in(self, bucket: Bucket) -> bool:
-        """Returns whether its next commands on this bucket need not come here."""
+        """Returns whether the tracker need not see the connection's next commands on this bucket, so that GET and SET may
+        take the fast path.
+        """
         is_busy = self.is_asked or self.skips_own or bucket.rules.cache_ms
         return (self.is_broadcast or self.is_opt_in) and not is_busy
 
@@ -63,17 +69,23 @@ class Tracker:
         self.is_asked = is_asked
 
     def before_multi(self) -> None:
-        """CLIENT CACHING holds for this transaction, and ends even if that never runs."""
+        """Remembers at MULTI whether CLIENT CACHING came just before. Its effect holds for this transaction, and ends even if
+        the transaction never runs.
+        """
         self._is_asked_for_multi = self.is_asked
 
     def before_exec(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:
-        """Each line will run in the bucket of its node."""
+        """Prepares the tracking of all commands of a transaction before EXEC runs them. Each command comes with the node that
+        serves its bucket.
+        """
         self.has_tracked_last = not self.is_broadcast and self._is_asked_for_multi == self.is_opt_in
         for each in commands:
             self._prepare(*each)
 
     def before(self, node: Node, command: Row, line: Request) -> None:
-        """The command is about to run, outside a transaction."""
+        """Prepares the tracking of a command that is about to run outside a transaction. The keys of a read are tracked if
+        the options say so. With NOLOOP, the key of a write is noted as the client's own.
+        """
         # hot path
         self.has_tracked_last = not self.is_broadcast and self.is_asked == self.is_opt_in
         self._prepare(node, command, line)
@@ -101,12 +113,16 @@ class Tracker:
         node.tracking.track(self, node.bucket, keys)
 
     def wrote(self, node: Node, key: bytes, record: bytes) -> None:
-        """A SET or DEL of this connection has left this record. Its checksum is enough."""
+        """Remembers the checksum of the record that a SET or DEL of this connection has left. With NOLOOP, the client then
+        gets no invalidation for its own write.
+        """
         if record and (node.bucket.number, key) in self._own:
             self._own[node.bucket.number, key] = bytes(record[CHECKSUM])
 
     def follow_buckets(self) -> None:
-        """Its user has got other buckets, whose invalidations it has missed."""
+        """Registers the tracker again after its user has got other buckets, and tells the client to drop its cache, because
+        it has missed their invalidations.
+        """
         self._node.tracking.add(self, self.drop_all)
 
     # -- what the node calls (core/tracking/tracked_keys.py)
@@ -129,7 +145,9 @@ class Tracker:
         self._changes.append(((bucket, key), set(checksums)))
 
     def send(self) -> None:
-        """With NOLOOP, the record of a write is known only with its reply."""
+        """Sends the collected invalidations to the client. With NOLOOP, it first waits until the latest commands are
+        answered, because the record of the client's own write is known only with its reply.
+        """
         if self._is_waiting:
             return
         if self.skips_own and None in (replies := self._subscriber.replies.newest()):
@@ -146,7 +164,9 @@ class Tracker:
             self._send_changes()
 
     def _send_changes(self) -> None:
-        """As in Redis, a message has one key, or the keys of one prefix."""
+        """Sends the collected invalidations now, except those that only the client's own writes have caused (NOLOOP). As in
+        Redis, a message has one key, or the keys of one prefix.
+        """
         changes = self._changes
         self._changes = []
         messages: defaultdict[bytes, list[bytes]] = defaultdict(list)
@@ -164,7 +184,9 @@ class Tracker:
             self.tell(None)
 
     def tell(self, keys: list[bytes] | None) -> None:
-        """None stands for all keys."""
+        """Pushes an invalidation of these keys to the client, or to the target of its REDIRECT. None stands for all keys. If
+        the target has gone, a RESP3 client gets `tracking-redir-broken` instead.
+        """
         own = self._subscriber
         target = self.target or own
         if target.transport.gone and target is not own:

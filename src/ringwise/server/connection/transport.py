@@ -16,6 +16,8 @@ T = TypeVar("T")
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Transport:
+    """Has the functions that operate the socket of one connection, and knows whether the connection is open, closing or gone."""
+
     address: str
     local_address: str  # The client has connected to this address of the node.
     write: Callable[[bytes], None]
@@ -40,7 +42,9 @@ class Transport:
         self.is_congested = is_congested
 
     def close_when_answered(self) -> None:
-        """Lets the connection end when the commands that have begun are answered."""
+        """Marks the connection as closing: no further command begins, and the socket is closed when those that have begun are
+        answered.
+        """
         self.closing = True
 
     def kill(self) -> None:
@@ -52,12 +56,14 @@ class Transport:
         self.closing = self.gone = True
 
     def crash(self, error: Exception) -> None:
-        """Ends this connection after a mistake of the program. The command gets no reply, since its outcome is unknown."""
+        """Reports an unexpected exception, and ends this connection. The command gets no reply, since its outcome is unknown."""
         self.report(error, self.address)
         self.kill()
 
     def guarded(self, callback: Callable[[T], None]) -> Callable[[T], None]:
-        """Wraps a callback so that an exception ends only this connection. Amid a peer's frame, it would cost the link."""
+        """Returns a wrapper of `callback` in which an exception is reported and ends only this connection. Unguarded, an
+        exception during the handling of a peer's frame would end the link to that peer.
+        """
 
         def run(result: T) -> None:
             try:
@@ -68,7 +74,9 @@ class Transport:
         return run
 
     def in_next_turn(self, callback: Callable[[], None]) -> None:
-        """Runs a callback after what other connections have to do, unless this one is gone by then."""
+        """Runs a callback in the next turn of the event loop, after the work of other connections, unless this connection is
+        gone by then.
+        """
         self.later(lambda: None if self.gone else callback())
 
     def wait_for_next_turn(self, may_cancel: bool = True) -> None:

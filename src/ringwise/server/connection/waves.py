@@ -26,7 +26,9 @@ Start: TypeAlias = Callable[[], None]
 
 
 def role_of(name: str, flags: str, group: str) -> int:
-    """Returns 0 for a command that writes nothing."""
+    """Returns the role by which a write is ordered in a pipeline: STORES, CHANGES, HANDS_OVER or DELETES. Returns 0 for a
+    command that writes nothing. The arguments come from the command's row in the table.
+    """
     if "write" not in flags:
         return 0
     if group in _OF_QUEUES or name in _OF_EXPIRY:
@@ -35,16 +37,22 @@ def role_of(name: str, flags: str, group: str) -> int:
 
 
 class Waves:
-    """Those of one connection. It finds the earlier writes only when one has to wait, so a plain SET pays nothing."""
+    """Makes a connection's pushes and deletions wait for its earlier unanswered writes on any key, as task queues need.
+
+    Each role that can wait has a *line*: a queue of the reply slots that it waits for, with its own waiting commands between
+    them. The earlier writes are looked for only when a command may have to wait, so a plain SET pays nothing.
+    """
 
     def __init__(self, role_in: Callable[[Request], int]) -> None:
         self._role_in = role_in
-        self._seen: tuple[Batch | None, int] = None, 0  # The lines have all before this slot.
+        self._seen: tuple[Batch | None, int] = None, 0  # All writes before this slot have been noted.
         # Each role that waits has a line of the slots of unanswered writes, and of its own commands between them.
         self._lines: dict[int, deque[tuple[Batch, int] | Start]] = {role: deque() for role in _AWAITED}
 
     def must_wait(self, role: int, batches: Reversible[Batch], batch: Batch, index: int) -> bool:
-        """Returns whether a command in this slot has to. `batches` are those of its connection."""
+        """Returns whether the write at `index` of `batch`, which has this role, has to wait for earlier unanswered writes.
+        `batches` are all queued batches of the connection.
+        """
         # hot path
         if batch is self._seen[0]:
             self._note(batch, self._seen[1], index)
@@ -64,6 +72,7 @@ class Waves:
                 return
 
     def _note(self, batch: Batch, start: int, end: int) -> None:
+        """Adds the unanswered writes in `batch[start:end]` to the line of each role that has to wait for them."""
         for at in range(start, min(end, len(batch.requests))):
             if batch.replies[at] is None and (role := self._role_in(batch.requests[at])):
                 for waiter, line in self._lines.items():
@@ -72,11 +81,11 @@ class Waves:
                         line.append((batch, at))
 
     def add(self, role: int, start: Start) -> None:
-        """Takes a command that `must_wait`."""
+        """Queues a command for which `must_wait` has returned True. `start` is called when the earlier writes are answered."""
         self._lines[role].append(start)
 
     def go_on(self) -> None:
-        """Starts those that wait no longer."""
+        """Starts the waiting commands whose earlier writes are all answered."""
         for line in self._lines.values():
             _drop_answered(line)
             while line and callable(start := line[0]):
@@ -86,6 +95,8 @@ class Waves:
 
 
 def _drop_answered(line: deque[tuple[Batch, int] | Start]) -> None:
-    """A batch whose replies are sent has no slots."""
+    """Removes the answered writes from the front of a line, up to the first unanswered write or waiting command. A batch
+    whose replies are sent has no slots, and counts as answered.
+    """
     while line and type(slot := line[0]) is tuple and not (slot[0].replies and slot[0].replies[slot[1]] is None):
         line.popleft()

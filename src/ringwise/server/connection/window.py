@@ -20,7 +20,11 @@ ROUND_SHARE_HIGH = 0.25
 
 
 class Window:
-    """Has the limits of one connection. A *round* lasts until a command is answered that has left the backlog in it."""
+    """Limits the unanswered commands (`size`) and the unanswered reads (`reads_max`) of one connection.
+
+    The size is fitted once in each *round*. A round lasts until one of the commands that have left the backlog during the
+    round is answered.
+    """
 
     __slots__ = ("_lacks_reads", "_node", "_round_began_ms", "_round_commands", "reads_max", "size")
 
@@ -36,7 +40,9 @@ class Window:
         self.size = WINDOW_MIN if is_authenticated else WINDOW_SHUT
 
     def may_read(self, reads: int, busy_connections: int) -> bool:
-        """Returns whether one more read may begin while so many are under way."""
+        """Returns whether one more read may begin while `reads` are under way. A refusal is remembered, so that `fit` can
+        raise the limit.
+        """
         self._lacks_reads = reads >= self.reads_max and reads * busy_connections**2 >= WINDOW_MIN
         return not self._lacks_reads
 
@@ -45,19 +51,21 @@ class Window:
         self._round_commands = 0
 
     def count(self, commands: int) -> None:
-        """Notes that so many commands have left the backlog."""
+        """Adds commands that have left the backlog to the count of the present round."""
         self._round_commands += commands
 
     def note_large_reply(self, size_bytes: int) -> None:
         self.reads_max = max(READS_MIN, READ_BYTES_MAX // max(1, size_bytes))
 
     def note_piece(self) -> None:
-        """Narrows the window, because a reply is so long that it goes in pieces."""
+        """Shrinks the window and the limit of reads to their minimum, because a reply is so long that it is sent in pieces."""
         self.size = min(self.size, WINDOW_MIN)
         self.reads_max = READS_MIN
 
     def fit(self, flushed: bytes, unanswered: int, has_large_replies: bool) -> None:
-        """Fits the limits to the size of the replies that were just written, and once in a round to the time that they took."""
+        """Adjusts the limits after a flush. Small replies allow more reads, and a very large flush shrinks the window. At the
+        end of a round, the window is halved if the round was slow, and doubled if it was quick.
+        """
         are_small = 0 < 4 * len(flushed) <= FLUSH_BYTES_HIGH and not has_large_replies
         if self._lacks_reads and are_small and flushed[:1] != b"-":  # An error says nothing about the size of a value.
             self.reads_max = min(4 * self.reads_max, 4 * WINDOW_MAX)

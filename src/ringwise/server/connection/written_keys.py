@@ -10,7 +10,9 @@ WRITTEN_MAX = 64  # A connection that has sent more writes between two WAITs get
 
 
 class WrittenKeys:
-    """Has the keys in the selected bucket. WAIT accounts for writes to other buckets by their own replies."""
+    """Has the keys that a connection has written in its selected bucket, and the consistency levels of these writes, for
+    WAIT. For writes to other buckets, WAIT relies on what their own replies have promised.
+    """
 
     __slots__ = ("_wrote_elsewhere", "keys", "levels")
 
@@ -42,7 +44,9 @@ class WrittenKeys:
         return wrote_elsewhere
 
     def note_confirmed(self, last_key: bytes, level: Level) -> None:
-        """Forgets all writes but the last one. Further writes have this level."""
+        """Forgets all writes but the one of `last_key`, after WAIT has confirmed them. `level` is the consistency level of
+        the writes that follow.
+        """
         self.keys.clear()
         self.keys.append(last_key)
         self.levels = [level]
