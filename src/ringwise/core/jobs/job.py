@@ -60,7 +60,7 @@ class Job:
         self._open_questions: dict[Question[Any], None] = {}
 
     def resume(self) -> None:
-        """Ends the pause of the work, if it is in one. The work runs within this call."""
+        """Wakes the job's work if it is paused. The work runs within this call, until it waits again or ends."""
         pause = self._pause
         self._pause = None
         self.due_ms = inf
@@ -70,7 +70,7 @@ class Job:
     # -- waiting
 
     def pause(self, until_ms: float = SOON) -> None:
-        """Waits for `resume`, or for the next run of the timer, which comes at this time at the latest."""
+        """Suspends the job's work until `resume` is called, or until `until_ms`. It may return earlier, so call it in a loop."""
         cancellations = self.cancellations
         self._pause = Future()
         self.due_ms = until_ms
@@ -91,7 +91,10 @@ class Job:
         self.wait_until(never, self._now.now_ms + delay_ms)
 
     def wait(self, request: Callable[[Callable[..., None]], object]) -> Any:
-        """Makes a request that always calls its callback, and returns what the callback gets. An exception is raised."""
+        """Calls `request` with a callback, waits until that is called, and returns its argument.
+
+        If the argument is an exception, it is raised. The request must always call the callback.
+        """
         outcomes: list[object] = []
 
         def then(outcome: object = None) -> None:
@@ -105,9 +108,9 @@ class Job:
         return outcomes[0]
 
     def next_ended(self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
-        """Removes and returns a question that has its reply, or is lost. If there is none, it pauses once.
+        """Removes and returns one of the questions that has its reply or is lost. If all are open, it first pauses once.
 
-        Returns None if there is still none. A caller that tests its deadline only then takes all replies of the present turn,
+        Returns None if all are still open. A caller that tests its deadline only then takes all replies of the present turn,
         even if its node has stood still beyond the deadline (B3).
         """
         if all(each.is_open for each in questions.values()):
@@ -116,7 +119,12 @@ class Job:
         return None if node is None else questions.pop(node)
 
     def list_rows(self, request: Callable[[Callable[..., None]], bool]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
-        """Returns the rows of a listing of the store, and the position behind them. Asks again while the store is too busy."""
+        """Runs a listing of the store and waits for it. Returns its rows, None if unreadable, and the position where it
+        ended.
+
+        `request` starts the listing with a callback. It is called again as long as it returns False, because the store is too
+        busy.
+        """
         pages: list[tuple[Any, int]] = []
 
         def listed(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
@@ -129,7 +137,10 @@ class Job:
         return pages[0]
 
     def for_each(self, work: Callable[[T], None], items: Iterable[T], at_once: int) -> None:
-        """Runs the work for each item on a fiber of its own, and waits for all. They use `fibers.wait`, and always finish."""
+        """Runs `work` for each item on a fiber of its own, at most `at_once` at a time, and waits until all have ended.
+
+        The work has to wait by `fibers.wait`, and always has to finish.
+        """
         running = 0
 
         def run(item: T) -> None:
@@ -150,9 +161,10 @@ class Job:
     def ask(
         self, peer: NodeId, message: Message, kind: type[A], *, background: bool = False, in_parts: bool = False
     ) -> PeerQuestion[A]:
-        """Sends a peer a request whose reply is of this kind. question.py says what `background` means.
+        """Sends a peer a request, and returns the question that will get its reply of type `kind`. It does not wait.
 
-        With `in_parts`, a question in the background stays open for further replies.
+        A `background` question has no deadline, and never makes the peer count as late. With `in_parts`, it stays open for
+        further replies.
         """
         return self.ask_each([peer], message, kind, background=background, in_parts=in_parts)[0]
 
@@ -165,7 +177,7 @@ class Job:
         background: bool = False,
         in_parts: bool = False,
     ) -> list[PeerQuestion[A]]:
-        """Sends several peers the same request, as `ask` does."""
+        """Sends several peers the same request, and returns one question for each. The options are those of `ask`."""
         request_id: int = message.id  # type: ignore[union-attr]  # Each message that gets an `Answer` has one.
         asker = self._asker()
         frame = encode(message)
@@ -175,23 +187,29 @@ class Job:
         return questions
 
     def ask_on_same_topology(self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
-        """Sends a request in the foreground, whose reply is never a refusal for a stale topology (question.py)."""
+        """Sends a peer a request with a deadline, and returns its question, which takes no refusal for a stale topology.
+
+        A peer that is behind gets the topology and the request again. If this node is behind, the question stays open.
+        """
         request_id: int = message.id  # type: ignore[union-attr]
         question = SameTopologyQuestion(self._asker(), peer, request_id, encode(message), kind, False, False)
         question.send()
         return question
 
     def post(self, peer: NodeId, request_id: int, message: Message) -> Question[Any]:
-        """Sends a message over any link. Its reply goes to `Jobs.receive`, and the job does not hear if it is lost."""
+        """Sends a message over any link, and returns the question that `Jobs.receive` gives its reply to.
+
+        The job does not hear if the message is lost.
+        """
         self.peers.post_over_any_link(peer, message)
         return PostedQuestion(self._asker(), peer, request_id, self._posted)
 
     def expect(self, node: NodeId) -> Question[Any]:
-        """Returns a question whose reply a callback brings. The caller has the reply passed to `take`."""
+        """Returns an open question that sends nothing. The caller arranges for its reply to be passed to its `take`."""
         return Question(self._asker(), node)
 
     def close_questions(self) -> None:
-        """Ignores further replies to all questions so far. The end of the work does this, too."""
+        """Closes all open questions of this job, so that further replies are ignored. The end of the work does this, too."""
         for question in list(self._open_questions):
             question.close()
 

@@ -32,7 +32,10 @@ class Asker(NamedTuple):
 
 
 class Question(Generic[T]):
-    """Waits for a reply that a callback brings, such as the reply of this node to its own question."""
+    """A job's request to one node, which keeps the reply until the job looks at it.
+
+    This base class sends nothing: a callback brings the reply, such as the reply of this node to its own question.
+    """
 
     def __init__(self, asker: Asker, peer: NodeId) -> None:
         self._asker = asker
@@ -117,7 +120,10 @@ class PeerQuestion(Question[A], Request):
             self.close()
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Takes a reply. A peer in the foreground owes one even if the job no longer waits for it."""
+        """Takes the peer's reply and resumes the job. If the reply refuses for a stale topology, the topologies are synced.
+
+        A question in the foreground counts as answered even if the job no longer waits for it.
+        """
         if not isinstance(message, self._kind):
             return
         peers = self._asker.peers

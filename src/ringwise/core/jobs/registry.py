@@ -22,7 +22,7 @@ from ringwise.core.peers.requests import Peers
 
 
 class Jobs:
-    """The jobs of one node."""
+    """Starts and tracks the jobs of one node. A job is background work on a fiber, which can wait for peers and timers."""
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers) -> None:
         self.peers = peers
@@ -36,25 +36,30 @@ class Jobs:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no job holds a record (V8)."""
+        """Returns whether no running job has a record that it may still store or send. Tombstone collection needs that (V8)."""
         return not any(holds_records() for holds_records in self._under_way.values())
 
     def start(self, work: Callable[[Job], None], *, holds_records: HoldsRecords = always) -> None:
-        """Runs the work as a short job, until it ends or waits.
+        """Starts `work` as a short job on a new fiber, and returns when it ends or first waits.
 
-        Quiescence needs a moment in which no job holds a record. So work that clients cause all the time must not hold any.
+        `holds_records` tells whether the job has a record that it may still store or send. Tombstone collection needs a
+        moment in which no job has one, so work that clients cause all the time must not hold any.
         """
         self.fibers.start(self._run_short, work, holds_records)
 
     def plan(self, plan: Callable[[], float], *, holds_records: HoldsRecords = always) -> PlannedJob:
-        """Returns a job that lasts. Between two pieces of work, it holds no record.
+        """Returns a job that lasts as long as the node, and whose timer calls `plan` to decide what it should be doing.
 
-        `plan` calls `run` or `cancel`, and returns when it wants to be called again. It is also called after the work.
+        `plan` calls the job's `run` or `cancel`, and returns when it wants to be called again. It is also called after each
+        piece of work. Between two pieces, the job holds no record.
         """
         return PlannedJob(self, plan, holds_records)
 
     def run(self, job: Job, work: Callable[[], None], holds_records: HoldsRecords) -> None:
-        """Runs the work of a job on the present fiber. The work of all jobs passes here."""
+        """Runs a job's work on the present fiber, and closes its questions afterwards. A cancellation ends the work quietly.
+
+        The job counts as under way meanwhile. The work of all jobs passes here.
+        """
         self._under_way[job] = holds_records
         try:
             with suppress(Cancelled):
@@ -88,7 +93,9 @@ class Jobs:
         return min((job.due_ms for job in self._short), default=inf)
 
     def _resume_others(self) -> float:
-        """Lets the short jobs test their conditions. Only `Timers.wake_all` sets this timer."""
+        """Resumes the short jobs that are not due yet, so that they test their conditions. Only `Timers.wake_all` sets this
+        timer.
+        """
         now_ms = self.peers.now.now_ms
         for job in [job for job in self._short if job.due_ms > now_ms]:
             job.resume()
@@ -114,7 +121,7 @@ class PlannedJob(Job):
         return due_ms
 
     def run(self, purpose: object, work: Callable[[], None]) -> None:
-        """Begins the work in the place of any other, unless it was already begun for an equal purpose."""
+        """Cancels the job's present work and starts `work` instead, unless the last work was begun for an equal `purpose`."""
 
         def work_and_plan() -> None:
             work()
@@ -126,7 +133,7 @@ class PlannedJob(Job):
             self._fibers.start(self._jobs.run, self, work_and_plan, self._holds_records)
 
     def cancel(self) -> None:
-        """Ends the work where it waits. The work itself must not call this."""
+        """Ends the job's present work by raising Cancelled where it waits. The work itself must not call this."""
         self.purpose = None
         self.cancellations += 1
         self.resume()

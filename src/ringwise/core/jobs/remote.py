@@ -39,7 +39,10 @@ class Remote:
     """Stands for one peer, on its present link. The constructor and all methods that wait may raise RemoteFailed."""
 
     def __init__(self, job: Job, peer: NodeId, patience_ms: float, check: Callable[[], None] = lambda: None) -> None:
-        """An answer may take `patience_ms`. `check` is called after each pause, and raises RemoteFailed if the job gives up."""
+        """Binds a job to the peer's present link, or raises PeerDown if there is none.
+
+        Each answer may take `patience_ms`. `check` is called after each pause, and raises RemoteFailed if the job gives up.
+        """
         if peer not in job.peers.links:
             raise PeerDown
         self.job = job
@@ -73,9 +76,11 @@ class Remote:
         return 0 if self._question is None else len(self._question.frame)
 
     def read(self, row_keys: list[bytes], digests: list[bytes]) -> Iterator[dict[int, bytes | None]]:
-        """Asks at once for the records of one incarnation that have other digests. The caller has to `close`.
+        """Asks the peer for those records that differ from these digests, and returns an iterator over the parts of its
+        answer.
 
-        The result waits for each part of the answer, and yields such records by their positions, with None for a refusal.
+        The iterator waits for each part, and yields the differing records by their positions, with None for a refusal. All
+        keys must be of one incarnation of a bucket. The caller has to call `close` afterwards.
         """
         slots = list(map(slot_of_row, row_keys))
         question = self._send(messages.Read, False, slots, row_keys, digests, background=True)

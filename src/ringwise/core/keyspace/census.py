@@ -19,7 +19,7 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Sample(NamedTuple):
-    """Of one bucket on one owner, in the slots of one set of owners."""
+    """What one owner has counted of one bucket, in the slots that belong to one set of owners."""
 
     counts: Counts = Counts()
     expired: int = 0  # of these keys. Each owner marks them in its own time, so they are not compared
@@ -48,7 +48,10 @@ def samples_of(
     roots: Mapping[int, int],
     owner_set: Sequence[int],
 ) -> dict[int, Sample]:
-    """By the number of each set that has records. All arguments are by slot; a `memory` bucket may have no roots."""
+    """Adds up one bucket's figures for each set of owners, and returns the samples by the number of the set.
+
+    All arguments are by slot. Sets without records are left out. A `memory` bucket may have no roots.
+    """
     marks, marked_bytes, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {
         number: Sample(
@@ -68,7 +71,11 @@ def _by_set(by_slot: Mapping[int, int], owner_set: Sequence[int]) -> defaultdict
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
-    """The owners that agree with a sample."""
+    """Returns the owners that agree with a sample.
+
+    An owner agrees if one of its own samples has the same root and number of keys, or if its changing samples have passed
+    that number of keys.
+    """
 
     def agrees(own: Sequence[Sample]) -> bool:
         states = {each.state for each in own}
@@ -81,7 +88,11 @@ def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
 
 
 def best_of(samples: Samples) -> Sample:
-    """The sample with the most supporters. In a tie: an owner that lags lacks records, or still has keys that were deleted."""
+    """Returns the sample with which the most owners agree.
+
+    A tie goes to more records, and then to fewer live keys: an owner that lags lacks records, or still has keys that were
+    deleted.
+    """
 
     def rank(sample: Sample) -> tuple[int, int, int]:
         return len(supporters(sample, samples)), sample.counts.records, -sample.live.keys
@@ -91,17 +102,17 @@ def best_of(samples: Samples) -> Sample:
 
 
 class Report(NamedTuple):
-    """One answer of an owner."""
+    """One owner's answer to a request to count its keys."""
 
     sets: Collection[int]  # the numbers of the sets of owners that it has counted
     samples: Mapping[int, Mapping[int, Sample]]  # by the numbers of bucket and set, without empty ones
 
 
 class Census:
-    """The reports on some sets of owners, which are given by their numbers.
+    """Collects the owners' reports of their key counts, for sets of owners that are given by their numbers.
 
-    A set is settled when `need` of its owners have reported, and agree on the buckets in `exact`.
-    `need` is like the R of a level.
+    A set is *settled* when `need` of its owners have reported, and agree on the buckets in `exact`. `need` is like the R of a
+    level.
     """
 
     def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:
@@ -113,12 +124,12 @@ class Census:
 
     @property
     def is_covered(self) -> bool:
-        """Whether some owner of each set has reported."""
+        """Returns whether at least one owner of each set has reported."""
         return all(map(self.is_reported, self.unsettled))
 
     @property
     def may_settle(self) -> bool:
-        """Whether enough owners of each set have reported, so that they only have to agree."""
+        """Returns whether enough owners of each unsettled set have reported, so that they only have to agree."""
         return all(self._are_enough(number, self._reports.get(number, ())) for number in self.unsettled)
 
     def is_reported(self, number: int) -> bool:
@@ -135,7 +146,7 @@ class Census:
                     del self.unsettled[number]
 
     def total(self, bucket: int) -> Counts:
-        """Of the sets on which an owner has reported."""
+        """Returns a bucket's counts without expired keys, as the sum of the best sample of each set that has a report."""
         return total(
             best_of(self._samples(bucket, number)).live for number in self._occupied[bucket] & self._reports.keys()
         )

@@ -42,7 +42,7 @@ class Space(NamedTuple):
         return LOW_SHARE * (self.stored_bytes + self.reserve_bytes)
 
     def level(self, before: int) -> int:
-        """Returns AMPLE, LOW or FULL, for a disk that had the level `before`."""
+        """Returns how full the disk is: AMPLE, LOW or FULL. A disk that was FULL `before` needs some room to leave that level."""
         if self.room_bytes < (RESUME_SHARE * self.reserve_bytes if before == FULL else 0):
             return FULL
         return LOW if self.room_bytes < self.ample_bytes else AMPLE
@@ -69,7 +69,7 @@ class FullDisks(NodeProtocol):
         self._repeats = 0
 
     def with_neighbours(self, own: Space) -> Space:
-        """Adds what the other members on this file system store and reserve, since all may compact at once."""
+        """Returns `own` plus what the other members on this file system store and reserve, since all may compact at once."""
         reports = [self._reports[peer] for peer in self._neighbours()]
         return Space(
             own.free_bytes,
@@ -78,9 +78,10 @@ class FullDisks(NodeProtocol):
         )
 
     def measured(self, volume: bytes, own: Space, can_free: bool = False) -> None:
-        """Takes a measurement of this node. `volume` names its file system, and differs on each machine.
+        """Updates the level of this node's disk from a new measurement, and reports it to other members.
 
-        `can_free` says that the node still has flushed data to erase. A disk counts as ample until all of these are gone (S13).
+        `volume` names the file system, and differs on each machine. `can_free` says that the node still has data of flushed
+        buckets to erase. A disk counts as ample until all such data on it are gone (S13).
         """
         self._volume = volume
         self.space = self.with_neighbours(own)
@@ -108,7 +109,11 @@ class FullDisks(NodeProtocol):
         return [peer for peer, report in self._reports.items() if report.volume == self._volume]
 
     def _audience(self, is_news: bool) -> list[NodeId]:
-        """Returns the members that get this report. With ample room, a repetition goes to only one of them, in turn."""
+        """Returns the members to which this node sends its disk report now.
+
+        A new level goes to all members, and any report to those on the same file system. Once a second, the report is
+        repeated: to all if room is short, and otherwise to one more member, in turn.
+        """
         others = [member for member in self._topology.members if member != self._peers.me]
         if is_news or not others:
             return others
@@ -119,6 +124,7 @@ class FullDisks(NodeProtocol):
         return others if self.level != AMPLE else sorted({*self._neighbours(), others[self._repeats % len(others)]})
 
     def _judge(self) -> None:
+        """Decides from the reported levels which buckets may not grow, and updates the quotas and the node's status."""
         topology = self._topology
         levels = {peer: report.level for peer, report in self._reports.items()} | {self._peers.me: self.level}
 

@@ -31,12 +31,12 @@ from ringwise.core.slices import PACED_AT_ONCE
 
 FRESH_MS = 250.0  # INFO uses a younger count again
 SILENT_MS = 500.0  # then a count goes without the owners that have not answered
-AGREE_MS = 1_500.0  # for owners that have to agree
+AGREE_MS = 1_500.0  # Owners that have to agree get so much time.
 AGAIN_MS = 20.0  # before owners that differ are asked again, at least
 SETTLED_AT_ONCE = 512  # written keys, in a step
 SETTLE_STEPS_MAX = 40  # then the counts are taken as they are
 SUMMED_AT_ONCE = 16_384  # slots that have records: a few milliseconds
-JOBS_MAX = 1_000  # that count the keys of this node
+JOBS_MAX = 1_000  # So many jobs may count the keys of this node at once.
 
 _NO_REPORT = Report((), {})
 
@@ -63,7 +63,7 @@ class KeyCounter(NodeProtocol):
 
     @property
     def stored(self) -> int:
-        """Returns the number of keys in all buckets of which this node has a copy."""
+        """Returns the number of keys that this node stores itself, in all buckets together."""
         return sum(counts.keys for prefix in self._live if (counts := self._store.counts(prefix, b"")))
 
     def count(self, bucket: Bucket, level: Level, done: Callable[[Counts | None], None]) -> None:
@@ -82,7 +82,10 @@ class KeyCounter(NodeProtocol):
     def count_each(
         self, buckets: list[Bucket], done: Callable[[Bucket, Counts | None], None], scope: int = ONE.read_scope
     ) -> None:
-        """Counts several buckets with one question, on which the owners need not agree. Calls `done` for each of them."""
+        """Counts the keys of several buckets with one request to each owner. The owners need not agree.
+
+        Calls `done` for each bucket, with its counts, or with None if no owner has reported on some of its slots.
+        """
 
         def work(job: Job) -> None:
             count = _Count(self._shared, self._reporter, job, buckets, scope)
@@ -94,7 +97,7 @@ class KeyCounter(NodeProtocol):
         self._shared.jobs.start(work, holds_records=never)
 
     def update(self, done: Callable[[], None]) -> None:
-        """Calls `done` when `buckets` is up to date."""
+        """Counts the keys of all buckets into `buckets`, and then calls `done`. A count younger than FRESH_MS is used again."""
         if self._now.now_ms < self._updated_ms + FRESH_MS:
             done()
             return
@@ -114,7 +117,7 @@ class KeyCounter(NodeProtocol):
             done()
 
     def _publish(self, found: dict[int, Counts]) -> None:
-        """Sets `buckets` and `record_bytes`. A bucket of which no slot was counted keeps its figures."""
+        """Sets `buckets` and `record_bytes` from the counts that were found. An uncounted bucket keeps its earlier figures."""
         known = {
             number: each for number, each in self.buckets.items() if number not in found and self._buckets.get(number)
         }
@@ -127,7 +130,7 @@ class KeyCounter(NodeProtocol):
         self.record_bytes = of_all.size_bytes // max(1, of_all.records)
 
     def receive(self, link: Link, message: KeyCounts) -> None:
-        """Handles the question of another node, or its answer."""
+        """Answers another node's request to count keys, or passes its answer to the job that has asked."""
         if message.buckets is None:
             self._answer(link.peer, message)
             return
@@ -163,7 +166,10 @@ class _Count(NodeProtocol):
         scope: int,
         agreeing: int | None = None,
     ) -> None:
-        """`agreeing` is like the R of a level. With None, the owners need not agree."""
+        """Prepares a count of the buckets. `agreeing` owners of each set have to agree, as with the R of a level.
+
+        With None, a majority is asked, and need not agree.
+        """
         super().__init__(shared)
         topology = self._topology
         self._reporter = reporter
@@ -184,7 +190,7 @@ class _Count(NodeProtocol):
             self.census = Census(sets, agreeing, [each.number for each in buckets])
 
     def ask_once(self, early: Callable[[], None] = lambda: None) -> None:
-        """Waits for a majority of each set, or for the owners that answer in time.
+        """Asks the owners for their counts, and waits until a majority of each set has reported, or SILENT_MS have passed.
 
         Calls `early` if all sets have a report when this node has counted, and other reports are still awaited.
         """
@@ -192,7 +198,11 @@ class _Count(NodeProtocol):
         self._collect(self._began_ms + SILENT_MS, is_last=True, early=early)
 
     def ask_until_owners_agree(self) -> bool:
-        """Returns whether enough owners of each set have agreed in time. The pauses between two rounds double."""
+        """Asks the owners for their counts again and again, until enough of each set agree. Returns whether they have in
+        time.
+
+        The pauses between two rounds double.
+        """
         deadline_ms = self._began_ms + AGREE_MS
         while True:
             self._ask_owners(waits=True)
@@ -225,7 +235,10 @@ class _Count(NodeProtocol):
             self._reporter.report(buckets, self._epoch, me in waiting, self._questions[me].take)
 
     def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
-        """Adds the reports that come until this time to the census. The last round waits for this node in any case."""
+        """Waits for reports until `until_ms`, or until all sets are settled, and adds them to the census.
+
+        The last round waits for this node's own report in any case.
+        """
         me = self._peers.me
         census = self.census
         questions = self._questions
@@ -242,7 +255,7 @@ class _Count(NodeProtocol):
                 return
 
     def counted_slots(self) -> dict[range, int]:
-        """Returns, for the slots of each bucket, on how many of them an owner has reported."""
+        """Returns, for each range of slots that a counted bucket uses, how many of its slots an owner has reported on."""
         census = self.census
         return {
             slots: len(slots)
@@ -271,9 +284,10 @@ class _Reporter(NodeProtocol):
         self._under_way = 0
 
     def report(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
-        """Calls `done` with the counts of the buckets. With `waits`, the pending transactions have to end first (R21).
+        """Counts this node's keys of the buckets in a job, and calls `done` with the report.
 
-        The numbers of the sets hold for one epoch, so in another one the report is empty.
+        With `waits`, the pending transactions have to end first (R21). The report is empty if they do not, if too many counts
+        are under way, or if the topology no longer has this `epoch`, for which alone the numbers of the sets hold.
         """
 
         def work(job: Job) -> None:
@@ -289,7 +303,10 @@ class _Reporter(NodeProtocol):
             self._shared.jobs.start(work, holds_records=never)
 
     def _await_transactions(self, job: Job, buckets: list[Bucket]) -> bool:
-        """Returns whether those that are pending now have ended in time. Later ones had shown nothing when the count began."""
+        """Waits for the transactions that are pending in these buckets now, and returns whether they have ended in time.
+
+        Later transactions had shown nothing when the count began.
+        """
         rows = self._shared.pending_rows
         deadline_ms = self._now.now_ms + AGREE_MS
         if rows.is_loading:

@@ -21,7 +21,7 @@ from ringwise.core.slices import paced
 
 
 class KeyLister(NodeProtocol):
-    """Names the keys of this node, for its own scans and for those of other coordinators."""
+    """Lists the keys of this node, for its own scans and for those that other nodes coordinate."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -29,7 +29,7 @@ class KeyLister(NodeProtocol):
         self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
-        """Answers with the keys that this node has, deleted ones included."""
+        """Answers another node's Scan message with this node's keys in the range, deleted ones included, or with a refusal."""
         self._shared.pending_rows.after_loading(partial(self._name_keys, link, message))
 
     def _name_keys(self, link: Link, message: messages.Scan) -> None:
@@ -54,7 +54,10 @@ class KeyLister(NodeProtocol):
         self._peers.post(link, encode(structs.replace(listed, id=request_id)))
 
     def list_keys(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
-        """Lists this node's keys, in a reply without an id. False if too many walks wait."""
+        """Lists this node's keys for one page of a scan, and calls `then` with a reply that has no id yet.
+
+        Returns False, and lists nothing, if too many listings wait in the store.
+        """
         prefix = question.bucket
         start = question.start
         end = question.end
@@ -103,7 +106,12 @@ class KeyLister(NodeProtocol):
     def _with_pending(
         self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
     ) -> ScanReply:
-        """R21: a key without a verdict is read, and that waits for its transaction. Many such keys end the page earlier."""
+        """Returns the listing with the keys added that transactions have pending changes for, at its end and without
+        verdicts.
+
+        The coordinator reads a key without a verdict, and that read waits for the transaction (R21). Many such keys end the
+        page earlier.
+        """
         end = listed.end
         count = max(1, min(question.limit, self.count_max))
         pending = keys_in(groups, question.bucket, question.start, end)

@@ -33,7 +33,7 @@ class Need(NamedTuple):
 
 
 class Listings:
-    """Merges the answers of the owners in one round."""
+    """Merges the owners' lists of keys in one round of a scan."""
 
     def __init__(self, bucket: Bucket, end: int) -> None:
         self._slot_of = bucket.slot_of
@@ -54,7 +54,11 @@ class Listings:
         self.end = min(self.end, listed.end)
 
     def straggler(self, start: int) -> NodeId | None:
-        """Returns the owner that alone keeps the page from this position short, if there is one."""
+        """Returns the owner whose list from `start` ends far earlier than all others, because it cannot skip slots that they
+        skip.
+
+        Returns None if there is no such owner.
+        """
         ends = self.ends
         if len(ends) < 2:
             return None
@@ -70,7 +74,7 @@ class Listings:
 
 
 class NameRound(NodeProtocol):
-    """Sends owners one question, until each set of them has given the answers that it needs."""
+    """One round of a scan: it asks owners to list their keys, until enough owners of each set have answered."""
 
     def __init__(
         self,
@@ -82,7 +86,7 @@ class NameRound(NodeProtocol):
         needs: list[Need],
         rotation: int,
     ) -> None:
-        """`rotation` chooses among owners that are equally near."""
+        """Prepares a round that sends `message` to owners. `rotation` chooses among owners that are equally near."""
         super().__init__(shared)
         self._job = job
         self._lister = lister
@@ -94,10 +98,11 @@ class NameRound(NodeProtocol):
         self._listings = Listings(bucket, message.end)
 
     def run(self, hedge_ms: float, deadline_ms: float, *, must_hedge: bool = False) -> Listings | None:
-        """Returns the answers, or None if a new topology has outdated them. Asks one more owner after each `hedge_ms`.
+        """Asks owners for their keys until enough have answered, and returns their merged lists.
 
-        Raises ReadNotAnswered if too few owners answer by the deadline, or with `must_hedge` as soon as none is left to hedge
-        with. Raises Overloaded if too many walks wait at this node.
+        Returns None if a new topology has outdated the lists. It asks one more owner after each `hedge_ms`. Raises
+        ReadNotAnswered if too few owners answer by the deadline, or with `must_hedge` as soon as no further owner is left.
+        Raises Overloaded if too many listings wait at this node.
         """
         next_hedge_ms = self._now.now_ms + hedge_ms
         self._ask_this_node()
@@ -122,7 +127,7 @@ class NameRound(NodeProtocol):
         return self._message.epoch < self._topology.changed_max or self._message.bucket not in self._live
 
     def _answers(self, need: Need) -> int:
-        """Returns how many of these owners have answered."""
+        """Returns how many of the owners in `need` have answered."""
         return len(self._listings.ends.keys() & need.owners)
 
     def _ask_this_node(self) -> None:
@@ -140,7 +145,10 @@ class NameRound(NodeProtocol):
             own.take(ScanReply(0, 0, [], OVERLOADED))
 
     def _take(self, question: Question[ScanReply]) -> None:
-        """Adds the reply of a question that has ended, unless it is lost or refused."""
+        """Adds an owner's reply to the listings, unless the question is lost or refused.
+
+        Raises Overloaded if this node has refused its own question for that reason.
+        """
         if (listed := question.reply) is None:
             return
         if listed.refused == OVERLOADED and question.peer == self._peers.me:
@@ -158,7 +166,7 @@ class NameRound(NodeProtocol):
                 raise ReadNotAnswered(needed=need.answers, acknowledged=expected)
 
     def _ask_owners(self, owners: tuple[NodeId, ...], missing: int) -> int:
-        """Asks so many of the owners that have not been asked, the nearest first. Returns how many it has asked."""
+        """Asks up to `missing` owners that are up and have not been asked, the nearest first. Returns how many it has asked."""
         candidates = [owner for owner in self._peers.up(owners) if owner not in self._asked]
         shift = self._rotation % len(candidates) if candidates else 0
         count = 0

@@ -45,7 +45,7 @@ Lapsed = list[tuple[int, int]]  # the wall-clock time at which some slots have l
 
 
 def slots_between(first: int, last: int) -> int:
-    """Returns the set of these two slots, and of all between them."""
+    """Returns the slots from `first` to `last`, both included, as an integer with one bit for each slot."""
     return (1 << last + 1) - (1 << first)
 
 
@@ -75,10 +75,14 @@ def _unpacked(data: bytes) -> int:
 
 
 class NamedSlots:
-    """Tells other members what this node has named them for, and keeps what they have named this node for."""
+    """Remembers the slots for which clients in cluster mode may take this node as the primary, so that its SCAN lists them.
+
+    It also tells other members for which slots this node's maps have named them. A set of slots is an integer with one bit
+    for each.
+    """
 
     def __init__(self, peers: Peers, topology: Topology, compute: Callable[..., None]) -> None:
-        """`compute` runs a function in a worker, and calls back with its error."""
+        """Takes `compute`, which runs a function in a worker thread, and calls back with its error or None."""
         self._peers = peers
         self._topology = topology
         self._compute = compute
@@ -94,7 +98,10 @@ class NamedSlots:
         self._timer = peers.timers.add(self._go_on)
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
-        """Takes over the file, if there is one. `save` replaces it, or raises OSError. `warn` logs a `reason`."""
+        """Loads the slots from `saved`, the content of the file, if there is one. A damaged file counts as naming all slots.
+
+        `save` replaces the file, or raises OSError. `warn` logs a `reason`.
+        """
         self._save = save
         self._warn = warn
         if saved is None:
@@ -107,7 +114,9 @@ class NamedSlots:
             self._keep(EVERY_SLOT)
 
     def listed(self, connected_ms: int) -> int:
-        """Returns the slots that a client may expect from this node, on a connection from this wall-clock time."""
+        """Returns the slots whose keys a client may expect from this node, if it connected at the wall-clock time
+        `connected_ms`.
+        """
         if self._timer.is_set:  # A change has not been reviewed yet.
             self._timer.run()
         listed = self._named
@@ -117,7 +126,10 @@ class NamedSlots:
         return listed
 
     def name(self, slots_by_primary: Mapping[NodeId, int]) -> None:
-        """Tells these members that a client takes them as primaries. The frames leave before the reply to that client."""
+        """Tells each member the slots for which a client has been given it as the primary.
+
+        The frames leave before the reply to that client.
+        """
         for member, slots in slots_by_primary.items():
             if member == self._peers.me:
                 self._keep(slots)
@@ -143,7 +155,10 @@ class NamedSlots:
         self._lapsed = [(wall_ms, left) for wall_ms, lapsed in self._lapsed if (left := lapsed & ~slots)]
 
     def _go_on(self) -> float:
-        """Runs after each change of the topology, and of who is up."""
+        """Reviews this node's named slots, tells other members theirs, and saves changes. Returns when to run again.
+
+        It also runs after each change of the topology, and of who is up.
+        """
         if self._topology.formed and self._peers.me in self._topology.members:
             self._review()
         self._tell()
@@ -190,7 +205,10 @@ class NamedSlots:
         return self._own[1]
 
     def _tell(self) -> None:
-        """Sends what is untold. The rest waits for a link, or for the format."""
+        """Sends each member the slots for which it was named and has not been told yet.
+
+        The slots stay queued while the member has no link, or the cluster's format lacks this message.
+        """
         peers = self._peers
         topology = self._topology
         for member in list(self._untold):
@@ -201,7 +219,9 @@ class NamedSlots:
                 peers.post(link, encode(NameSlots(_packed(self._untold.pop(member)))))
 
     def _save_changes(self) -> float:
-        """Begins a save if the file is outdated. Returns when to try that again."""
+        """Begins to save the slots if the file is outdated. Returns the time at which to try again, or infinity if there is
+        no need.
+        """
         if self._save is None or (data := encode_file(self._named, self._lapsed)) == self._saved:
             return inf
         if self._peers.now.now_ms < self._next_save_ms:

@@ -36,15 +36,15 @@ class _StaleSlot:
 
 
 class Eviction(NodeProtocol):
-    """Keeps the `memory` buckets of this node within their limits."""
+    """Evicts records to keep the `memory` buckets of this node within their limits, and evicts slots that may be stale."""
 
     def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]], started_ms: int) -> None:
         super().__init__(shared)
         self._hints_of = hints_of
         self.has_buckets = False
         self.evicted = 0  # keys since the start
-        self._keys = 0  # after the last turn
-        self._stamps: dict[int, int] = {}  # by slot: the greatest that was evicted
+        self._keys = 0  # the number of keys in `memory` buckets after the last turn
+        self._stamps: dict[int, int] = {}  # by slot: the greatest stamp that was evicted
         # This covers what was evicted before the start, or by earlier owners. With the log off, the clock has lost those stamps.
         self._unknown_upto = max(self._clock.last, stamp_at(started_ms))
         self._stale: deque[_StaleSlot] = deque()
@@ -59,17 +59,22 @@ class Eviction(NodeProtocol):
             self.doubt()
 
     def doubt(self) -> None:
-        """A write may have been missed without a hint, for example because its coordinator has died."""
+        """Forgets with which peers repair has compared the `memory` buckets, so that it compares them again (R5).
+
+        Call it when a write may have been missed without a hint, for example because its coordinator has died.
+        """
         self.compared = set()
 
     def may_lack_upto(self, slot: int) -> int:
-        """No key with a greater stamp is absent from this slot because it was evicted."""
-        return max(
-            self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last)
-        )  # V7: it may have been set back
+        """Returns the greatest stamp that a record evicted from this slot may have had."""
+        # V7: the clock may have been set back.
+        return max(self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last))
 
     def may_be_overwritten(self, slot: int, record: bytes) -> bool:
-        """Whether this node may have evicted a later write of the same key. A mere promise does not protect an old value."""
+        """Returns whether this node may have evicted a later write of the record's key, so that the record may be outdated.
+
+        A linearizable record never counts as outdated, but a mere Paxos promise does not protect an old value.
+        """
         state = conversion.without_promise(record)
         return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < self.may_lack_upto(slot)
 
@@ -79,11 +84,18 @@ class Eviction(NodeProtocol):
         self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
-        """Of a key without a record: whether an owner has missed a write that this node has evicted."""
+        """Returns whether another owner has missed a write that this node has evicted since. The key must have no record
+        here.
+
+        That is so if the key is in a `memory` bucket, and this node has a hint for it.
+        """
         return is_memory_row(row_key) and bool(self._hints_of(row_key))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
-        """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""
+        """Evicts a bucket's keys in one slot in the background, apart from linearizable ones.
+
+        `then` is called in the turn that logs the last eviction.
+        """
         self._stale.append(_StaleSlot(prefix, slot, slot << POSITION_BITS, then))
         self._timer.wake()
 
@@ -121,7 +133,7 @@ class Eviction(NodeProtocol):
             stale.then()
 
     def apply_rules(self, fresh: Collection[bytes]) -> None:
-        """Tells the store the present buckets. The `fresh` incarnations have no rows yet."""
+        """Tells the store which buckets have the engine `memory` now. `fresh` has the prefixes of those that have no rows yet."""
         rules = self._buckets.memory_rules()
         if rules or self.has_buckets:
             self._store.set_memory_buckets(rules, fresh)
@@ -130,7 +142,10 @@ class Eviction(NodeProtocol):
             self._turn.asked |= turn_end.EVICTION
 
     def end_turn(self) -> None:
-        """The writes of the turn are in the log, so the evictions follow them there."""
+        """Evicts records while a `memory` bucket is above its limit, but only a bounded number in one turn.
+
+        It runs after the writes of the turn are in the log, so the evictions follow them there.
+        """
         store = self._store
         keys = store.memory_keys
         allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)

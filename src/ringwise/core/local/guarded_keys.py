@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 
 class GuardedKeys(dict[bytes, int]):
-    """By row key: the number of reasons."""
+    """The row keys that take no plain SET at present, each with a count of how often it was added and not yet removed."""
 
     def add(self, row_key: bytes) -> None:
         self[row_key] = self.get(row_key, 0) + 1

@@ -18,9 +18,8 @@ from ringwise.core.local.late_writes import LateWrites
 from ringwise.core.peers.chunks import Chunk
 
 Merge: TypeAlias = Callable[[bytes, bytes], bytes]  # It gets this node's record, and the incoming one.
-Put: TypeAlias = Callable[
-    [int, bytes, bytes, bytes], object
-]  # It gets slot, row key, this node's record, and the result.
+# It gets the slot, the row key, this node's record, and the result of the merge.
+Put: TypeAlias = Callable[[int, bytes, bytes, bytes], object]
 
 
 def successor(_local: bytes, record: bytes) -> bytes:
@@ -29,6 +28,8 @@ def successor(_local: bytes, record: bytes) -> bytes:
 
 
 class IncomingRecords:
+    """Merges the records that come from other nodes, or from chosen steps, into this node's own, and stores the results."""
+
     def __init__(self, journal: Journal, late_writes: LateWrites) -> None:
         self._journal = journal
         self._late_writes = late_writes

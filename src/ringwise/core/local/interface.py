@@ -52,7 +52,7 @@ class DueQuestion(NamedTuple):
 
 
 class Remains(Struct, gc=False):
-    """What collection needs of a dead record (V8)."""
+    """What tombstone collection needs to know of a deleted or expired record (V8)."""
 
     slot: int
     record: bytes  # with its checksum and its dots, but perhaps without its values
@@ -71,7 +71,9 @@ class Backlog(NamedTuple):
 
     @property
     def unknown_slots(self) -> int:
-        """With those that the cluster does not have."""
+        """Returns the number of slots whose summaries the scrub has to make anew, including slots that the cluster does not
+        use.
+        """
         return self.unknown.count(1)
 
 
@@ -111,9 +113,8 @@ class Ingested(NamedTuple):
     rows: int  # So many rows were new, and are stored now.
     size_bytes: int  # Their records have this size.
     stamps: list[int]  # These are their stamps above the given one, ascending. The node's clock has to follow them.
-    others: dict[
-        bytes, bytes
-    ]  # The caller has to merge these records, by row key, or to read those that are only a checksum.
+    # The caller has to merge these records, by row key, or to read those that are only a checksum.
+    others: dict[bytes, bytes]
 
 
 class Ingestion(Protocol):
@@ -128,15 +129,16 @@ class Ingestion(Protocol):
         """Returns, by slot, what the collections that are still to be taken would add to the Merkle roots."""
 
     def prepare(self, batch: RowBatch, known_stamp: int) -> Callable[[], Any]:
-        """Returns work for a worker, which checks the batch and sums it up. That raises RecordDamaged for a malformed batch.
+        """Returns a function for a worker thread, which checks a batch of rows and computes its summaries for `commit`.
 
-        This method raises LogFailed.
+        That function raises RecordDamaged for a malformed batch. This method itself raises LogFailed if the log has failed.
         """
 
     def commit(self, prepared: Any, in_haste: bool) -> Ingested | None:
-        """Stores the result of that work. Returns None if it is outdated, so that the batch has to be prepared again.
+        """Stores a batch that `prepare` has prepared, and returns what has become of its rows.
 
-        With `in_haste`, no client waits for this node, so its flushes need no pauses.
+        Returns None if the preparation is outdated, so that the batch has to be prepared again. With `in_haste`, no client
+        waits for this node, so its flushes need no pauses.
         """
 
     @property
@@ -151,7 +153,7 @@ class Ingestion(Protocol):
 
 
 class Store(Protocol):
-    """This node's records, by slot and row key."""
+    """The interface to this node's records, which are found by slot and row key. storage/store.py implements it."""
 
     sync_mode: str  # "periodic", "batch" or "off" (S3)
     budget: Budget  # of all background work of the node (S5)
@@ -160,50 +162,53 @@ class Store(Protocol):
 
     @property
     def waits_for_sync(self) -> bool:
-        """No write is acknowledged before it is on the disk: always, or because the present sync takes too long (S3)."""
+        """Returns whether writes are acknowledged only when they are on the disk.
+
+        That holds in sync mode `batch`, and while the present sync takes too long (S3).
+        """
 
     @property
     def slow_sync_ms(self) -> float:
-        """A sync takes so long, if the last ones have all been slow. Otherwise it is 0 (R6)."""
+        """Returns how many milliseconds a sync takes if the last syncs have all been slow, and otherwise 0 (R6)."""
 
     @property
     def position(self) -> int:
-        """The end of the commit log."""
+        """Returns the position of the end of the commit log."""
 
     @property
     def synced(self) -> int:
-        """The log position up to which everything is on the disk."""
+        """Returns the position in the commit log up to which everything is on the disk."""
 
     @property
     def removed_members(self) -> int:
-        """About how many removals from large collections have left a version (V9), since the start."""
+        """Returns about how many removals from large collections have left a member tombstone since the start (V9)."""
 
     @property
     def written(self) -> int:
-        """The number of records that were logged since the start, without removals."""
+        """Returns the number of records that were logged since the start, without removals."""
 
     @property
     def failed(self) -> bool:
-        """The log takes no entries, until there is room again or the node is restarted (S3)."""
+        """Returns whether the commit log has failed. It then takes no entries until there is room again, or a restart (S3)."""
 
     @property
     def failure(self) -> str:
-        """Why the log has failed, and what an operator can do."""
+        """Returns a text that says why the commit log has failed, and what an operator can do."""
 
     @property
     def pressure(self) -> float:
-        """How full the memtable is. At 1, a flush is due (S5)."""
+        """Returns how full the memtable is, as a share. At 1, a flush is due (S5)."""
 
     @property
     def overloaded(self) -> bool:
-        """The memtable is full, because writes come faster than they are flushed (S5)."""
+        """Returns whether the memtable is too full for new writes of clients, because flushes do not keep up (S5)."""
 
     @property
     def is_full(self) -> bool:
-        """It has no room even for the writes that other nodes have begun."""
+        """Returns whether the memtable has no room even for the writes that other nodes have begun."""
 
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
-        """The record of a key, or b"" if there is none. None if it is not in memory: then `load` it.
+        """Returns the record of a key, b"" if it has none, or None if it is not in memory and has to be loaded by `load`.
 
         If `known` begins with the checksum of the record, it may return only that checksum.
         """
@@ -215,10 +220,13 @@ class Store(Protocol):
         """
 
     def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
-        """`find` for background work on many keys, which does not count as a use of them."""
+        """Returns for each key what `find` would, but does not count as a use of the keys. It is meant for background work."""
 
     def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
-        """`put` of no record in the place of each `present` one, for rows of one incarnation."""
+        """Removes the `present` record of each key in the memtable. The caller logs the removals in the same turn.
+
+        All rows are of one incarnation of one bucket.
+        """
 
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
@@ -231,14 +239,15 @@ class Store(Protocol):
     def take(
         self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
     ) -> list[int]:
-        """Puts records that another owner has, if their keys are surely absent. Returns the positions of the others. They need
-        no `append`, and a crash loses them until `flush_taken` is true (T4). Either all or none are of `memory` buckets.
+        """Puts records from another owner into the memtable, if their keys are surely absent. Returns the positions of the
+        rest.
 
-        `in_haste`: no client waits for this node, so its flushes need no pauses.
+        The records need no `append`, and a crash loses them until `flush_taken` is true (T4). Either all or none are of
+        `memory` buckets. With `in_haste`, no client waits for this node, so its flushes need no pauses.
         """
 
     def begin_ingestion(self) -> Ingestion:
-        """Returns the ingestion for the batches of one sender. It needs `writes_pages`."""
+        """Returns a new `Ingestion`, which stores one sender's batches of rows past the log. `writes_pages` must be true."""
 
     @property
     def ingested_share(self) -> float:
@@ -258,10 +267,16 @@ class Store(Protocol):
         next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Works as `take`, but the caller appends the records in the same turn. They are of no `memory` bucket."""
+        """Puts the records whose keys are surely absent into the memtable, and returns the positions of the rest.
+
+        Unlike with `take`, the caller appends the records to the log in the same turn. None may be of a `memory` bucket.
+        """
 
     def flush_taken(self) -> bool:
-        """Returns whether all taken records are on the disk. If not, they are flushed soon."""
+        """Returns whether all records that came past the log, by `take` or an ingestion, are on the disk.
+
+        If not, they are flushed soon.
+        """
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
         """Removes all rows of some slots that the Merkle tree covers, unread (T4). Call it only if no drop is under way.
@@ -271,19 +286,24 @@ class Store(Protocol):
 
     @property
     def is_dropping(self) -> bool:
-        """Returns whether a drop is under way. After its end, no crash brings its rows back."""
+        """Returns whether `drop_slots` is still at work. Once it has ended, no crash brings the dropped rows back."""
 
     def append(self, chunks: Sequence[bytes]) -> int:
         """Appends to the commit log, and returns its new end. Raises LogFailed, and then `failed` is set."""
 
     def sync_soon(self) -> None:
-        """Has the log synced up to its present end, in every sync mode but `off`."""
+        """Starts a sync of the commit log up to its present end, in every sync mode but `off`. It does not wait for the sync."""
 
     def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
-        """Loads a record, and calls `then`. Calls for one key are answered in their order. False if too many wait (B4)."""
+        """Loads a record from the disk, and then calls `then`. Calls for one key are answered in their order.
+
+        Returns False, and loads nothing, if too many loads wait (B4).
+        """
 
     def pin(self, row_key: bytes, user: object = None) -> None:
-        """Once its record is loaded, it stays in memory, however small the cache is. Each user has to unpin it (R12, R17)."""
+        """Keeps a key's record in memory once it is loaded, however small the cache is, until each user has unpinned it (R12,
+        R17).
+        """
 
     def unpin(self, row_key: bytes, user: object = None) -> None: ...
 
@@ -297,16 +317,17 @@ class Store(Protocol):
 
     @property
     def tree(self) -> HashTrees:
-        """The Merkle tree of all buckets, without the writes that are still to be folded in (R5)."""
+        """Returns the Merkle trees of all buckets. They lack the latest writes until `fold` has added these (R5)."""
 
     def fold(self, limit: int) -> bool:
         """Adds up to `limit` written keys to the tree, in about a microsecond each. Returns whether the tree has them all."""
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """As `names`, for all buckets, with pairs (row key, checksum of the record) in any order.
+        """Lists about `limit` rows of all buckets with start <= position < end. Returns False if too many listings wait (B4).
 
-        `wanted` has a byte for each slot, 1 or 0. If it is empty, all are wanted, and the leaves of the tree that lie completely
-        in the range are corrected.
+        `then` gets pairs (row key, checksum of the record) in any order, or None if the disk could not be read, and the
+        position up to which the list is complete. `wanted` has a byte for each slot, 1 or 0. If it is empty, all slots are
+        wanted, and the leaves of the Merkle tree that lie completely in the range are corrected.
         """
 
     def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
@@ -320,14 +341,19 @@ class Store(Protocol):
         """Returns about how many records the tree of a slot stands for."""
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """As `digests`, for the `memory` buckets alone, which are in no tree (S7)."""
+        """Lists about `limit` rows of the `memory` buckets, which are in no Merkle tree, with start <= position < end (S7).
+
+        `wanted` and `then` are as for `digests`. Returns False if too many listings wait (B4).
+        """
 
     def read_range(
         self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
     ) -> bool:
-        """As `digests`, with the records in the place of their checksums, about `bytes_max` of them. They are not checked.
+        """Lists rows of all buckets with start <= position < end together with their records, about `bytes_max` bytes of
+        them.
 
-        Of a large collection, and of a record above `bytes_max`, it still lists the checksum.
+        The records are not checked. For a large collection, and a record above `bytes_max`, it lists only the checksum. The
+        other arguments are as for `digests`. Returns False if too many listings wait (B4).
         """
 
     def search(
@@ -339,14 +365,18 @@ class Store(Protocol):
         accepts: Callable[[bytes], bool],
         then: DigestsCallback,
     ) -> bool:
-        """As `digests`, for the records in the `wanted` slots that the function `accepts`. They may have been replaced meanwhile.
+        """Lists the row keys and checksums of the records in a range of positions for which `accepts` is true.
 
-        A worker may call `accepts`.
+        A worker may call `accepts`, and the records may have been replaced meanwhile. The other arguments are as for
+        `digests`. Returns False if too many listings wait (B4).
         """
 
     def with_keys(self, bucket: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
-        """Returns a byte for each slot, which is 0 if the bucket has no live key there; the position up to which that holds;
-        and the Merkle roots of the slots that have only dead records. The bytes are empty unless most records are dead."""
+        """Finds the slots that a scan of a bucket may skip, because they have no live key.
+
+        Returns three things: a byte for each slot, which is 0 if it may be skipped; the position up to which that holds; and
+        the Merkle roots of the slots that have only dead records. The bytes are empty unless most records are dead.
+        """
 
     def judge(
         self,
@@ -359,48 +389,72 @@ class Store(Protocol):
         wanted: bytes = b"",
         matches: Callable[[bytes], object] | None = None,
     ) -> bool:
-        """As `names`, with pairs (row key, verdict) in any order, and without those whose verdict is b"".
-        It may also leave out the slots that are not `wanted`, and the keys for which `matches` is false.
+        """Lists about `limit` keys of a bucket with start <= position < end, each with the result of `verdict` for its
+        record.
+
+        `then` gets pairs (row key, verdict) in any order, without those whose verdict is b"", and the position up to which
+        the list is complete. The list may also lack the slots that are not `wanted`, and the keys for which `matches` is
+        false.
 
         A worker may call `verdict`. It gets None for a record that is damaged, and may for one too large to read along.
+        Returns False if too many listings wait (B4).
         """
 
     def settle(self, limit: int) -> bool:
-        """Adds up to `limit` written keys to the counts, for two milliseconds at most. Returns whether these have them all."""
+        """Adds up to `limit` written keys to the counts, for two milliseconds at most. Returns whether the counts are up to
+        date.
+        """
 
     def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
-        """Of a bucket in the `wanted` slots, as far as it is settled (S9). None while some of these slots are not ready.
+        """Returns the counts of a bucket in the `wanted` slots, or None while some of these slots are not ready (S9).
 
-        That takes up to two milliseconds. If `wanted` is empty, it returns the counts of all slots at once, ready or not.
+        Writes that `settle` has not added yet are missing. The call takes up to two milliseconds. If `wanted` is empty, it
+        returns the counts of all slots at once, ready or not.
         """
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], Mapping[int, int]]:
-        """The packed counts of a bucket, and how many of these keys `due` has found expired, with records that stay for now."""
+        """Returns two mappings by slot: a bucket's packed counts, and how many of the counted keys have expired.
+
+        The second has the keys that `due` has found expired, and whose records stay for now.
+        """
 
     def expired_bytes(self, bucket: bytes) -> Mapping[int, int]:
-        """Returns, by slot, how much of the counted size belongs to these expired keys."""
+        """Returns, by slot, how many of a bucket's counted bytes belong to keys that have expired but are still stored."""
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
-        """Finds records in the expiry index (S9). They may have been replaced meanwhile. Ask one question at a time."""
+        """Looks in the expiry index for records that may be ready for collection, and passes them to `then` (S9).
+
+        The records may have been replaced meanwhile. Ask one question at a time.
+        """
 
     def remains(self, row_keys: Sequence[bytes]) -> list[Remains | None]:
-        """Of the present records, as far as they were lately found dead. Their `record` is enough for `remove_many`."""
+        """Returns for each row key what collection needs of its record, or None unless that record was lately found dead.
+
+        The `record` in each result is enough for `remove_many`.
+        """
 
     def read_remains(self, row_keys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
-        """Reads records for `remains`, past the cache. Calls `then` now or in a later turn."""
+        """Reads records from the disk, past the cache, so that `remains` knows the dead ones. Calls `then` now or in a later
+        turn.
+        """
 
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
         """Turns `find_expired` on for the buckets with these numbers, and off for all others (R13)."""
 
     def find_expired(self, until_ms: int, then: ExpiredCallback) -> bool:
-        """Call it several times a second, and soon again if it returns True. `then` gets each key about a second after its
-        expiry at most, perhaps more than once."""
+        """Looks for keys of the watched buckets that have expired by `until_ms`. Returns whether more work is waiting.
+
+        Call it several times a second, and soon again if it returns True. `then` gets each key at most about a second after
+        its expiry, and perhaps more than once.
+        """
 
     def has_lost(self, slot: int, row_key: bytes) -> bool:
-        """After a PageUnreadable: whether the record is a damaged one now (S4)."""
+        """Returns whether the key's record counts as damaged now, after a read of one of its pages has failed (S4)."""
 
     def take_unpurged(self) -> list[tuple[int, bytes]]:
-        """(slot, row key) of the collections that have raised Unpurged since the last call (S10)."""
+        """Returns the slot and row key of each collection that has raised Unpurged since the last call, and forgets them
+        (S10).
+        """
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with
@@ -419,27 +473,33 @@ class Store(Protocol):
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
     ) -> None:
-        """From now on, only hints and the rows of these incarnations of buckets (six bytes each) count.
+        """Sets the incarnations of buckets that exist. From now on, only their rows and the hints count.
 
-        `fresh`: incarnations that have just begun, and have no rows yet. `void`: ranges of other prefixes (low <= prefix < high,
-        ascending), whose rows are removed in the background.
+        An incarnation is named by the six bytes with which its row keys begin. `fresh` has those that have just begun, and
+        have no rows yet. `void` has ascending ranges of other prefixes (low <= prefix < high), whose rows are removed in the
+        background.
         """
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """The live incarnations that have the engine `memory`, with their rules (S7)."""
+        """Sets the buckets that have the engine `memory`, by their prefixes, with their rules (S7). `fresh` ones have no rows
+        yet.
+        """
 
     @property
     def memory_keys(self) -> int:
-        """The number of keys in `memory` buckets."""
+        """Returns the number of keys in `memory` buckets."""
 
     def spill(self, slot: int, row_key: bytes) -> None:
-        """Leaves a victim to the disk, in place of evicting it."""
+        """Keeps a record that `victim` has chosen on the disk only, instead of evicting it."""
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
-        """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
+        """Returns the slot, row key and record to evict next, or None if all `memory` buckets are within their limits."""
 
     def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """As `compute`, for a job that mostly waits for pages. Many of them wait side by side, and one computes at a time."""
+        """Runs a job that mostly waits for pages in a worker. `then` gets its result, or its exception, in a later turn.
+
+        Many such jobs wait for the disk side by side, and one computes at a time.
+        """
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""

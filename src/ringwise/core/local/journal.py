@@ -21,7 +21,7 @@ CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
 
 
 class Journal:
-    """What this turn has stored."""
+    """Puts records into the memtable, collects them during a turn, and appends them to the commit log at its end."""
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
@@ -38,11 +38,12 @@ class Journal:
         self.on_commit: Callable[[list[bytes]], None] | None = None  # gets all chunks, while keys are tracked (R18)
 
     def log_staged(self, chunk: bytes) -> None:
+        """Adds an encoded chunk to this turn's append to the log. Its records are in the memtable already, by `stage`."""
         self.entries.append(chunk)
         self.turn.asked |= turn_end.LOG
 
     def stage(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
-        """Into the memtable alone."""
+        """Puts a record into the memtable without logging it. The caller logs it in the same turn, by `log_staged`."""
         self._store.put(slot, row_key, base, record)
         if row_key in self.watched:
             self.changed[row_key] = None
@@ -51,10 +52,11 @@ class Journal:
     def store(
         self, slot: int, row_key: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
     ) -> None:
-        """`base`: the checksum of the present record; None if that cannot be read.
+        """Puts a record into the memtable, and adds it to this turn's append to the log.
 
-        `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
-        already. Raises PageUnreadable before it has changed anything.
+        `base` is the checksum of the present record, or None if that cannot be read. `first` logs the row before all others,
+        so that a log with a torn end has no copy without its hint. `chunk` is the row, if it is encoded already. If
+        PageUnreadable is raised, nothing has changed.
         """
         logged = record if chunk or type(record) is bytes else self._as_logged(slot, row_key, base or b"", record)
         self.stage(slot, row_key, base, record)
@@ -70,7 +72,10 @@ class Journal:
             entries.append(chunk or [row])
 
     def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
-        """The same for a row of step_rows.py, which is plain, and for which no command waits."""
+        """Puts the row of a Paxos vote (step_rows.py) into the memtable, and adds it to this turn's append to the log.
+
+        It is a shorter form of `store`: such a row is a plain record, and no blocked command waits for it.
+        """
         # hot path
         self._store.put(slot, row_key, base, row)
         votes = self._votes
@@ -82,7 +87,10 @@ class Journal:
         votes.append((slot, row_key, base, row))
 
     def _as_logged(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> bytes:
-        """A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10)."""
+        """Returns the form in which a large record goes into the log: mostly as the delta from `base`, or else whole.
+
+        A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10).
+        """
         state = collection_in(record)
         may_page = state is not None and self._store.writes_pages and may_have_pages(row_key)
         if state is None or not may_page or is_inline(state) or changes_since(base, record):
@@ -94,7 +102,11 @@ class Journal:
         return encode_head(record, state.trees, generation)
 
     def store_chunk(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """The same for the records of a frame that were made from the present ones. Returns the positions of the others."""
+        """Stores and logs those records of a chunk that were made from this node's present ones. Returns the others'
+        positions.
+
+        With `only_absent`, it stores only the records of keys that have none. `encoded` is the chunk as it came in its frame.
+        """
         # hot path
         if only_absent:
             others = self._store.put_absent(chunk.slots, chunk.row_keys, chunk.records)
@@ -113,7 +125,7 @@ class Journal:
         return others
 
     def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
-        """Removes records: (slot, row key, present record)."""
+        """Removes records from the store, and logs the removals. Each row has a slot, a row key and the present record."""
         # hot path
         for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
             slots, row_keys, present = zip(*of_bucket, strict=True)
@@ -123,7 +135,10 @@ class Journal:
             self.turn.asked |= turn_end.LOG
 
     def commit(self) -> None:
-        """One append. If it fails, the store says so, and the operations that rely on it are refused."""
+        """Appends everything that this turn has stored to the commit log, in one call.
+
+        If that fails, nothing is raised: the store's `failed` is set, and the operations that rely on the append are refused.
+        """
         chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.entries]
         if self.first:
             chunks.insert(0, encode_rows(self.first))

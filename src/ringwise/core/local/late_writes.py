@@ -29,12 +29,12 @@ _ROW_KEY_AT = len(LATE) + CHECKSUM_BYTES
 
 
 def written_row(key: bytes) -> bytes:
-    """The row key to which a late write belongs."""
+    """Returns the row key that a late write has written, given the key of the row in which the late write is kept."""
     return key[_ROW_KEY_AT:]
 
 
 class LateWrites:
-    """The late writes on this node, by the keys of their rows."""
+    """Keeps *late writes*: ordinary writes of keys that have become linearizable, until the owners have agreed on them."""
 
     def __init__(self, journal: Journal, dots: DotSource, synced_log: SyncedLog) -> None:
         self._synced_log = synced_log
@@ -45,7 +45,7 @@ class LateWrites:
         self._journal = journal
 
     def keep(self, row_key: bytes, state: bytes) -> None:
-        """Keeps an ordinary state of a key that is linearizable."""
+        """Stores an ordinary state of a linearizable key as a late write, in a row of its own, unless that row exists."""
         self._dots.retire(state)  # V2: the agreed state may lack the last dots of this node
         key = LATE + state[:CHECKSUM_BYTES] + row_key
         if state and key not in self.keys:
@@ -53,7 +53,11 @@ class LateWrites:
             self.add(key)
 
     def keep_replaced(self, row_key: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
-        """Keeps what the merge of two records has set aside, if their key is linearizable."""
+        """Keeps as late writes the ordinary states that the merge of `local` and `incoming` has dropped for a linearizable
+        one.
+
+        It does nothing for an ordinary key.
+        """
         # hot path
         if not (
             is_linearizable(merged)
@@ -68,14 +72,14 @@ class LateWrites:
             self.keep(row_key, state)
 
     def add(self, key: bytes) -> None:
-        """Adds a row to the index."""
+        """Adds the key of a late write's row to the index in memory, and queues the write for its handover."""
         if key not in self.keys:
             self.keys.add(key)
             self.queue.append(key)
             self.added.notify()
 
     def delete(self, key: bytes) -> None:
-        """The key has the write, or a later one."""
+        """Deletes the row of a late write, once the linearizable key has that write or a later one."""
         self.keys.remove(key)
         self._put(key, key[len(LATE) : _ROW_KEY_AT], b"")
 

@@ -31,7 +31,11 @@ class _Queue:
 
 
 class LockedGroups:
-    """Each `delays` method returns whether it will call `again` later. Hot paths first test one of the two flags."""
+    """The locks that transactions have on groups of keys at this owner, and the operations that wait for them.
+
+    Each `delays` method returns whether it will call `again` later. Hot paths first test `may_delay_steps` or
+    `may_delay_sets`.
+    """
 
     __slots__ = ("_behind_sets", "_long_steps", "_steps", "locks", "may_delay_sets", "may_delay_steps")
 
@@ -86,7 +90,7 @@ class LockedGroups:
         return any(lock.delays_sets and name in lock.names for lock in self.locks.values())
 
     def keep_busy(self, lock: GroupLock) -> None:
-        """Stops the deadlines of the operations that wait for this lock (B6)."""
+        """Marks the slots of the operations that wait for this lock as busy, so that their deadlines stop running (B6)."""
         for name, queue in (*self._steps.items(), *self._behind_sets.items()):
             if queue.end_busy is None and name in lock.names:
                 queue.end_busy = self._long_steps.keep_busy(queue.slot)

@@ -31,7 +31,7 @@ KEEP_TIMEOUTS = 30  # longer than any deadline of a slow node
 
 
 class LongSteps:
-    """Those of this node, and what it has heard of others."""
+    """Tracks the slots in which this node or others run a long step. Such a slot is *busy*, and deadlines in it do not run."""
 
     def __init__(self, slices: Slices, peers: Peers, topology: Topology, config: NodeConfig) -> None:
         self._slices = slices
@@ -48,7 +48,7 @@ class LongSteps:
         peers.timers.add(slices.go_on, slices.wanted)
 
     def run(self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """`Slices.run` for a step. If that turns out to be long, its slot is busy while it waits."""
+        """Runs the work of a step in time slices, and returns its result. If the work turns out to be long, its slot is busy."""
         # hot path
         fiber = current()
         watchers = fiber.watchers
@@ -63,13 +63,13 @@ class LongSteps:
         return self.keep_busy(slot) if fiber.is_long or fiber.waits > SHORT_WAITS_MAX else None
 
     def pause(self, slot: int) -> None:
-        """Between two parts of a step that each take a turn. The slot is busy meanwhile."""
+        """Suspends the present fiber until a later turn, between two parts of a long step. The slot is busy meanwhile."""
         end = self.keep_busy(slot)
         wait(self._slices.later)
         end()
 
     def keep_busy(self, slot: int) -> Work:
-        """Until the result is called."""
+        """Marks a slot as busy, and returns a function that ends this."""
 
         def end() -> None:
             self._running[slot] -= 1
@@ -82,11 +82,14 @@ class LongSteps:
         return end
 
     def since_ms(self, slot: int, began_ms: float) -> float:
-        """From when a deadline counts, for a wait in this slot that has begun then."""
+        """Returns the time from which to count the deadline of a wait in this slot that began at `began_ms`.
+
+        That is the last time at which the slot was busy, if this is later than `began_ms`.
+        """
         return max(began_ms, self._now.now_ms if slot in self._running else self._busy_ms.get(slot, began_ms))
 
     def any_since_ms(self, began_ms: float) -> float:
-        """Returns the same as `since_ms`, for a wait in any slot."""
+        """Returns the last time at which any slot was busy, or `began_ms` if that is later. A deadline counts from this time."""
         return self._now.now_ms if self._running else max([began_ms, *self._busy_ms.values()])
 
     def receive(self, link: Link, message: BusySlots) -> None:

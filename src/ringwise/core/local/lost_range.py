@@ -16,7 +16,7 @@ class LostRange(NamedTuple):
 
     @property
     def slots(self) -> range:
-        """Those that it touches. There are none if it has only summaries."""
+        """Returns the slots that the range touches. There are none if the range has only rows of summaries."""
         return range(int.from_bytes(self.start[:2]), min(ALL_SLOTS, int.from_bytes(self.end[:2]) + 1))
 
     def covers(self, key: bytes) -> bool:
@@ -28,21 +28,21 @@ class Losses(Protocol):
 
     @property
     def number(self) -> int:
-        """It grows with each loss. What was refilled before may then be lost again."""
+        """Returns a counter that grows with each loss. After it has grown, what was refilled before may be lost again."""
 
     @property
     def to_refill(self) -> Sequence[LostRange]: ...
 
     @property
     def is_salvaging(self) -> bool:
-        """A damaged file is about to be removed, so a listing that has failed may soon succeed."""
+        """Returns whether a damaged file is about to be removed, so that a listing that has failed may soon succeed."""
 
     @property
     def is_healing(self) -> bool:
-        """It is salvaging, or has a lost range."""
+        """Returns whether a damaged file is about to be removed, or any range of rows is still lost."""
 
     def covers(self, slot: int, row_key: bytes) -> bool:
-        """Whether the row is in a lost range."""
+        """Returns whether the row is in a lost range."""
 
     def refilled(self, lost: LostRange) -> None:
-        """The store has all rows of the range again. The range ends when they are flushed."""
+        """Notes that the store has all rows of a lost range again. The range stops counting as lost when they are flushed."""

@@ -18,7 +18,7 @@ Then: TypeAlias = Callable[[PageUnreadable | None], None]
 
 
 class PageLoads:
-    """Jobs run side by side, and end in the order in which they came."""
+    """Runs jobs that read pages from the disk in several workers, and calls their callbacks in the order in which they came."""
 
     def __init__(
         self, submit: Callable[[Callable[[], Faults], Callable[[Faults | BaseException], None]], None], workers: int

@@ -27,7 +27,10 @@ _LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and keep the tab
 
 
 class PendingRows:
-    """Hot paths first test whether `groups` is empty."""
+    """Knows the keys at this owner for which a transaction has accepted changes that are not stored yet.
+
+    Hot paths first test whether `groups` is empty.
+    """
 
     def __init__(self, store: Store, timers: Timers, timeout_ms: float) -> None:
         self._store = store
@@ -38,7 +41,7 @@ class PendingRows:
         self._early: list[Callable[[], None]] = []
 
     def begin_loading(self) -> None:
-        """After a start, any key may be pending until the votes are loaded."""
+        """Makes every key count as pending until `end_loading`, because the votes are still being loaded after a start."""
         self.groups[_LOADING] = b""
 
     def end_loading(self) -> None:
@@ -59,6 +62,7 @@ class PendingRows:
             then()
 
     def has(self, row_key: bytes) -> bool:
+        """Returns whether a transaction on several keys may have a pending change of this key, for which a read has to wait."""
         name = group_row(row_key)
         if (changes := self.groups.get(name)) and _is_among_several(row_key, changes):
             return True
@@ -70,17 +74,21 @@ class PendingRows:
         return chain(self.groups.copy().items(), late)
 
     def is_open(self, name: bytes, changes: bytes) -> bool:
-        """Returns whether these changes of a snapshot may still have to be stored here."""
+        """Returns whether a group's changes, as `snapshot` has returned them, may still have to be stored on this node."""
         return self.groups.get(name) == changes or (changes in self._unstored.get(name, ()) and self._lacks(changes))
 
     def settle(self, name: bytes) -> None:
-        """A reader may have asked another owner just before that one stored the changes, and be about to ask this one."""
+        """Ends the pending changes of a group. If this node has not stored them yet, they count for one more request timeout.
+
+        A reader may have asked another owner just before that owner stored the changes, and be about to ask this one.
+        """
         if self._lacks(changes := self.groups.pop(name)):
             self._unstored.setdefault(name, deque()).append(changes)
             self.groups[_UNSTORED] = b""
             self._timers.after(self._timeout_ms, partial(self._forget, name))
 
     def _lacks(self, changes: bytes, only: bytes = b"") -> bool:
+        """Returns whether this node may not have stored one of the changes yet. With `only`, it looks at that row key alone."""
         if len(changes) > DECODED_BYTES_MAX:
             return True
         chunk = decode_chunk(changes)
@@ -103,7 +111,11 @@ class PendingRows:
 
 
 def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, end: int) -> dict[bytes, int]:
-    """Returns a bucket's changed keys from `start` to before `end`, with their positions. In slices, it pauses."""
+    """Returns the keys of a bucket that these groups' pending changes touch, each with its position, from `start` to before
+    `end`.
+
+    If it runs in time slices, it pauses between them.
+    """
     slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
     changed = (
         (slot, key_of(row_key))
@@ -119,8 +131,11 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
 
 
 def _is_among_several(row_key: bytes, changes: bytes) -> bool:
-    """An intent, whose first row names a decision, also guards the keys of its group that were only read.
-    No client sees a receipt (R19), so a single change beside receipts is no reason to wait."""
+    """Returns whether pending changes concern this key together with other keys, so that a read of it has to wait.
+
+    That always holds for very large changes, and for an intent, which also guards the keys of its group that were only read.
+    No client sees a receipt (R19), so a single change beside receipts is no reason to wait.
+    """
     if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):
         return True
     others = (key_of(each) for each in chunk.row_keys if each != row_key)

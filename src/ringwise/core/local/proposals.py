@@ -12,14 +12,17 @@ Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
 def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
-    """Unless another one has taken its place."""
+    """Removes the key's proposal whose result is `after`. It does nothing if another proposal has taken its place."""
     # hot path
     if row_key in proposals and proposals[row_key][1] is after:
         del proposals[row_key]
 
 
 def has_found(proposals: Proposals, row_key: bytes, record: bytes, greater_stamp: int) -> bool:
-    """V5: whether a proposed step has read a SET or its replacement, before a greater stamp could hide that."""
+    """Returns whether this node has proposed a step that has read the SET in `record`, or a write that replaced it (V5).
+
+    The replacement counts only if its stamp is below `greater_stamp`, the stamp that hides the SET.
+    """
     if row_key not in proposals:
         return False
     read = proposals[row_key][0]

@@ -55,7 +55,7 @@ class LostRecord(NullSink):
 
 
 class RecordLoader:
-    """Loads records for all protocols of a node."""
+    """Loads records and pages from the disk for all protocols of a node, and has damaged records fetched from other owners."""
 
     def __init__(
         self,
@@ -78,19 +78,23 @@ class RecordLoader:
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
         self.damaged = 0  # records and lost ranges, in this run
         self._loss = 0  # the number of the last loss of a range
-        self.last_load = 0  # its number
+        self.last_load = 0  # the number of the last load that has begun
         self._loading: dict[int, bytes] = {}  # row keys of the loads under way by number, the oldest first
 
     def has_pending(self, upto: int) -> bool:
-        """Whether a load with a number up to this one is still under way."""
+        """Returns whether a load is still under way whose number is at most `upto`. Loads are numbered as they begin."""
         return bool(self._loading) and next(iter(self._loading)) <= upto
 
     def rows(self, upto: int) -> Iterator[bytes]:
-        """The row keys of these loads."""
+        """Returns the row keys of the loads under way whose numbers are at most `upto`. A read of pages has the row key b""."""
         return map(self._loading.__getitem__, takewhile(upto.__ge__, self._loading))
 
     def load(self, slot: int, row_key: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
-        """Calls `again` when the record is in memory, or `refuse`. Calls for one key are answered in their order."""
+        """Loads a key's record, and calls `again` when it is in memory. A damaged record is fetched from the other owners
+        first.
+
+        If that fails, or too many loads wait, it calls `refuse` instead. Calls for one key are answered in their order.
+        """
         number = self.last_load = self.last_load + 1
         self._loading[number] = row_key
 
@@ -115,11 +119,13 @@ class RecordLoader:
             fail(Overloaded("cold key", self._config.cold_queue_max))
 
     def wait_for(self, slot: int, row_key: bytes) -> None:
-        """`load` for a fiber."""
+        """Suspends the present fiber until the key's record is in memory. Raises a Failure if it cannot be loaded."""
         wait(lambda then: self.load(slot, row_key, then, then))
 
     def record_of(self, slot: int, row_key: bytes) -> bytes:
-        """Returns the present record of a key. A fiber may wait for it, or get a Failure."""
+        """Returns the present record of a key. If it is not in memory, the fiber waits for its load, which may raise a
+        Failure.
+        """
         while (record := self._store.find(slot, row_key)) is None:
             self.wait_for(slot, row_key)
         return record
@@ -132,7 +138,12 @@ class RecordLoader:
         return self._load_all(rows, records) if None in records else cast("list[bytes]", records)
 
     def _load_all(self, rows: Sequence[tuple[int, bytes]], records: list[bytes | None]) -> list[bytes]:
-        """A pin does not keep "absent", but it would keep a record that has come since."""
+        """Loads the records that are None in `records`, and returns the present records of all rows. The fiber waits
+        meanwhile.
+
+        All rows are pinned, so that none leaves the cache. A pin does not keep the fact that a key is absent, but it would
+        keep a record that has come since.
+        """
         store = self._store
 
         def load(at: int, then: Callable[[bytes | Failure | None], None]) -> None:
@@ -159,7 +170,10 @@ class RecordLoader:
         return len(self._pages.waiting) + len(self._long_reads.waiting) < self._config.cold_queue_max
 
     def read_pages(self, job: Job, then: Then, *, is_long: bool = False) -> None:
-        """After a PageCold: a worker runs a job that reads the pages. `then` gets its fault, if it has one."""
+        """Runs a job in a worker, because it needs pages from the disk. Then `then` gets its PageUnreadable, or None.
+
+        Jobs with `is_long` have a queue of their own, so that they do not delay short ones.
+        """
         number = self.last_load = self.last_load + 1
         self._loading[number] = b""
 
@@ -170,7 +184,10 @@ class RecordLoader:
         (self._long_reads if is_long else self._pages).add(job, done)
 
     def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
-        """As `load`, for an operation that has met a damaged page. It is refused if another try could meet the same one."""
+        """Has the record with a damaged page fetched from the other owners, and then calls `again`.
+
+        It calls `refuse` if that fails, or if the store still has the record, so that another try could meet the same page.
+        """
         slot, row_key = split_storage_key(fault.head_key)
         if self._store.has_lost(slot, row_key):
             self.load(slot, row_key, again, refuse)
@@ -178,18 +195,24 @@ class RecordLoader:
             refuse(fault.failure)
 
     def wait_for_repair(self, fault: PageUnreadable) -> None:
-        """`recover` for a fiber."""
+        """Suspends the present fiber until the record with a damaged page is replaced. Raises a Failure if it cannot be."""
         wait(lambda then: self.recover(fault, then, then))
 
     def repair_scrubbed(self, wall_ms: int) -> None:
-        """Has the records repaired that the scrub has found damaged. If that fails, its next pass finds them again."""
+        """Begins to fetch the records that the scrub has found damaged. If a fetch fails, the next pass finds the record
+        again.
+        """
         for slot, row_key in self._store.scrub(wall_ms):
             self._report_damage()
             if row_key:
                 self.load(slot, row_key, lambda: None, lambda _error: None)
 
     def note_loss(self) -> None:
-        """The store has lost a range. All its records need only one new incarnation: each makes version vectors longer."""
+        """Reports that the store has lost a range of rows, and begins a new incarnation of this node's dots, once for each
+        loss.
+
+        One incarnation does for all records of the range. Each further one would make version vectors longer.
+        """
         if self._loss != self._store.losses.number:
             self._loss = self._store.losses.number
             self._note_damage()
@@ -206,7 +229,7 @@ class RecordLoader:
         )
 
     def _fetch(self, slot: int, row_key: bytes, operation: Operation) -> None:
-        """The record is damaged: has it fetched from other owners."""
+        """Queues a damaged record to be fetched from the other owners, and makes the operation wait for it."""
         if row_key not in self._lost:
             losses = self._store.losses
             if losses.covers(slot, row_key) and not (losses.is_salvaging or is_btree_row(row_key)):
@@ -225,7 +248,7 @@ class RecordLoader:
             self._journal.store(lost.slot, lost.row_key, None, record)
 
     def refuse_waiting(self, row_key: bytes) -> None:
-        """The lost record is on its way, but too late for the operations that wait for it."""
+        """Fails the operations that wait for a damaged record, because its fetch takes too long for them. The fetch goes on."""
         waiting = self._lost[row_key].waiting
         self._lost[row_key].waiting = []
         for _, refuse in waiting:

@@ -44,7 +44,7 @@ class TopologyChange(NamedTuple):
 
 @dataclass(eq=False)
 class SharedState:
-    """One for each node."""
+    """The objects that all protocols of one node share, such as its peers, topology, store and clocks."""
 
     peers: Peers
     topology: Topology
@@ -74,7 +74,7 @@ class SharedState:
         self.jobs = Jobs(self.peers, self.topology, self.fibers)
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.has_key_events = False  # in any bucket (R13)
-        # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired in a linearizable step.
+        # For key events: (row key, record) of the keys that this node has evicted, or found expired in a linearizable step.
         self.vanished: list[tuple[bytes, bytes]] = []
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
@@ -84,7 +84,7 @@ class SharedState:
 
 
 class NodeProtocol:
-    """A protocol of a node. It has the shared state under these names."""
+    """The base class of a node's protocols. It gives each of them the parts of the shared state as attributes."""
 
     # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
     __slots__ = (
@@ -114,30 +114,38 @@ class NodeProtocol:
         self._long_steps = shared.long_steps
 
     def _refuse_epoch(self, epoch: int) -> int:
-        """T5: the reason to refuse a question that needs the same epoch here, or 0."""
+        """Returns 0 if `epoch` is that of this node's topology, and otherwise the code with which to refuse the request (T5).
+
+        The code is BEHIND if this node's topology is older, and STALE if the sender's is.
+        """
         if epoch == self._topology.epoch:
             return 0
         return messages.BEHIND if epoch > self._topology.epoch else messages.STALE
 
     def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
-        """R10: those in this node's data centre first, in their order. Then the others, by their measured round trips."""
+        """Returns the nodes sorted by distance: first those in this data centre, in their order, then the others by round
+        trip.
+        """
         distant = self._topology.distant
         round_trips_ms = self._peers.round_trips_ms
         return sorted(nodes, key=lambda node: round_trips_ms.get(node, inf) if node in distant else -1.0)
 
     @property
     def _timeout_ms(self) -> float:
-        """How long this node waits for an answer: the request timeout, or longer while it is slow itself (B3)."""
+        """Returns how long this node waits for an answer: the request timeout, or longer while the node is slow itself (B3)."""
         return self._config.request_timeout_ms * self._now.timeout_factor
 
     def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
-        """After this time, the answers of these nodes count as slow. The way to another data centre takes longer."""
+        """Returns after how many milliseconds an answer of these nodes counts as slow.
+
+        That is longer while this node is slow itself, and if one of the nodes is in another data centre.
+        """
         distant = self._topology.distant.intersection(nodes)
         way_ms = max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
         return self._config.hedge_ms * self._now.slowness + way_ms
 
     def _observe(self, stamp: int) -> bool:
-        """V7: the clock advances past another member's stamp. Returns False if this is too far in the future."""
+        """Advances this node's clock past another member's stamp. Returns False instead if the stamp is too far ahead (V7)."""
         try:
             self._clock.observe(stamp, self._now.wall_ms)
         except StampTooFar:
@@ -148,4 +156,4 @@ class NodeProtocol:
         return True
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """A newer document is in force. The node calls this once for each document."""
+        """Adapts the protocol to a newer topology document. The node calls this once for each document."""

@@ -32,7 +32,10 @@ DISK, PROBES = "disk", "probes"
 
 
 class SlowMembers(NodeProtocol):
-    """Keeps `Topology.slow`. It calls `keep_order` when operations may go to other owners than before (B1)."""
+    """Finds the members whose disks or answers are slow, and notes them in `Topology.slow`, so that they are asked last.
+
+    It calls `keep_order` when operations may go to other owners than before (B1).
+    """
 
     def __init__(self, shared: SharedState, keep_order: Work) -> None:
         super().__init__(shared)
@@ -100,7 +103,8 @@ class SlowMembers(NodeProtocol):
             self._keep_order()
 
     def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
-        """Counts this round for or against each member, and names those whose delay has lasted.
+        """Counts one round of probes for or against each suspect, and names in the node's status those that have long been
+        slow.
 
         A narrow link may be quick whenever its member is chosen last. So a short recovery does not reset the count.
         """

@@ -40,12 +40,12 @@ _decoder = msgspec.msgpack.Decoder(StoredStep)
 
 
 def encode_row(step: StoredStep) -> bytes:
-    """A plain record. Its dot has no meaning, since each row replaces the one before."""
+    """Encodes a stored vote as a plain record. Its dot has no meaning, since each row replaces the one before."""
     return records.with_checksum(_HEAD + _encoder.encode(step))
 
 
 def decode_row(row: bytes) -> StoredStep:
-    """Of a record that is intact."""
+    """Returns the stored vote in a row that `encode_row` has made. It does not check the row's checksum."""
     return _decoder.decode(memoryview(row)[records.CHECKSUM_BYTES + len(_HEAD) :])
 
 
@@ -54,7 +54,7 @@ def row_key_of(lane: bytes) -> bytes:
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
-    """Returns the votes of any row, each with its lane."""
+    """Returns the votes in a row, each with its lane. A joint row has one vote for each of its groups, and any other row one."""
     step = decode_row(row)
     if not lane.startswith(JOINT):
         return [(lane, step)]
@@ -64,7 +64,10 @@ def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
 
 
 def with_change(record: bytes, change: bytes) -> bytes:
-    """An ordinary record, merged with a pending change of its key."""
+    """Returns an ordinary record merged with a pending change of its key, as it would be if the change took effect.
+
+    It returns the record unchanged if the change is a stub, or a delta of an evicted collection.
+    """
     if is_stub(change):  # V11: the caller has to see whether the record has it
         return record
     if patches.is_patch(change):  # without its base, the record has the change, or a SET that counts as later
@@ -77,8 +80,10 @@ def with_change(record: bytes, change: bytes) -> bytes:
 
 
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
-    """The record with the dots of a patch whose base a SET has replaced; else b"". By them, the leaseholder finds out that
-    its steps were finished (inquiry.py)."""
+    """Returns the record with the dots of a patch added, if a SET has replaced the string that the patch was for; else b"".
+
+    By these dots, the leaseholder finds out that its steps were finished (inquiry.py).
+    """
     seen = versions.seen_dots(head := patches.head_in(patch))
     value = versions.newest(records.head_of(record))
     if value is None or seen.has(*value.dot) or patches.is_in(record, patch) or as_indexed(record) is not None:
@@ -91,7 +96,10 @@ def _as_replaced(record: bytes, patch: bytes) -> bytes:
 
 
 def as_late_write(change: bytes) -> bytes:
-    """V10: the state, or b"", for a pending change whose key has become linearizable."""
+    """Returns the state to keep as a late write for a pending change whose key has become linearizable (V10).
+
+    Returns b"" for a patch or a stub, which has no state of its own.
+    """
     if patches.is_patch(change) or is_stub(change):
         return b""
     return deltas.as_partial_state(change) if deltas.is_delta(change) else change

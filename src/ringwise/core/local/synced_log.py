@@ -16,7 +16,7 @@ from ringwise.core.turn_end import TurnEnd
 
 
 class SyncedLog:
-    """Of one node. The calls keep their order."""
+    """Delays answers until the writes that they rest on are synced to the disk. The answers keep their order."""
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
@@ -28,18 +28,24 @@ class SyncedLog:
         turn.on(turn_end.SYNCED_ANSWERS, self.go_on)
 
     def note(self) -> None:
-        """This turn stores something that the answers from now on rest on."""
+        """Notes that this turn stores something that has to be on the disk before any later callback of `after` runs."""
         if not self._is_noted:
             self._is_noted = True
             self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def after(self, then: Work) -> None:
-        """Calls `then` when all that was noted is on the disk, or the log has failed; at the earliest at the end of the turn."""
+        """Calls `then` when all writes for which `note` was called are on the disk, or the log has failed.
+
+        That is at the end of this turn at the earliest.
+        """
         self._new.append(then)
         self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def go_on(self) -> None:
-        """The log has all of this turn."""
+        """Starts a sync if new callbacks need one, and runs the callbacks whose writes are synced.
+
+        It runs at the end of a turn, after the append to the commit log.
+        """
         # hot path
         store = self._store
         waiting = self._waiting
