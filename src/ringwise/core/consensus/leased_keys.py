@@ -169,11 +169,8 @@ class LeasedKeys(NodeProtocol):
         """
         lease = queue.lease
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
-        if (
-            len(lease.owners) < replicas.needed(lease.level.r)
-            or replicas.moves
-            or self._writes_more(lease.slot, lease.level)
-        ):
+        has_enough_owners = len(lease.owners) >= replicas.needed(lease.level.r)
+        if not has_enough_owners or replicas.moves or self._writes_more(lease.slot, lease.level):
             return False
         return queue.needs != PROMISE and lease.prepare is None and not self.acceptor.is_open(lease.row_key)
 

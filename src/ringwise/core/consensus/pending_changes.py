@@ -42,12 +42,8 @@ def merge_pending(working_copies: WorkingCopies, changes: bytes, staged: StagedC
             working_copy = working_copies.open(key_of(row_key), False)
         except OutOfReach:
             working_copy = None
-        if (
-            evicted_upto
-            and working_copy is not None
-            and not working_copy.record
-            and _is_evictable(change, evicted_upto)
-        ):
+        may_be_evicted = evicted_upto and working_copy is not None and not working_copy.record
+        if may_be_evicted and _is_evictable(change, evicted_upto):
             continue
         if working_copy is not None and not refuses(working_copy.record, change):
             if _has_passed(change, working_copy.record):

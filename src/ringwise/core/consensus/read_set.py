@@ -46,7 +46,8 @@ from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 # attempt. Together they fit into a frame.
 CHANGES_BYTES_MAX = 48 * 1024 * 1024
 SHARED_BYTES_MAX = 4 * 1024 * 1024
-LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
+LISTED_MAX = 10_000  # keys of a bucket that a step can list, deleted ones included
+PAGE_NAMES = 250
 
 
 class Survey(Struct, eq=False):
@@ -122,14 +123,14 @@ class ReadSet(WorkingCopies):
 
     def open(self, key: bytes, changes: bool) -> WorkingCopy:
         # hot path
-        held = self.used_keys.get(key) or self._use(key)
+        used_key = self.used_keys.get(key) or self._use(key)
         if (working_copy := self.working_copies.get(key)) is None:
-            working_copy = self.working_copies[key] = self._new_working_copy(held)
+            working_copy = self.working_copies[key] = self._new_working_copy(used_key)
         if self._makes_linearizable:
             working_copy.makes_linearizable = True
         if changes:
-            held.is_target = True
-        if not held.is_read or held.may_be_evicted:
+            used_key.is_target = True
+        if not used_key.is_read or used_key.may_be_evicted:
             self._is_unsure = True
         return working_copy
 
@@ -140,36 +141,45 @@ class ReadSet(WorkingCopies):
             raise OutOfReach(bucket, key)
         row_key = bucket.heads[len(key)] + key
         is_read = self._is_name_read and key == queue.key
-        held = self.used_keys[key] = UsedKey(self, key, queue.slot, row_key, bucket, queue.lease.level, is_read)
-        return held
+        used_key = self.used_keys[key] = UsedKey(self, key, queue.slot, row_key, bucket, queue.lease.level, is_read)
+        return used_key
 
-    def _new_working_copy(self, held: UsedKey) -> WorkingCopy:
+    def _new_working_copy(self, used_key: UsedKey) -> WorkingCopy:
         # hot path
         store = self._shared.store
-        while (local := store.find(held.slot, held.row_key)) is None:
-            self._within_step(partial(self._load, held))
-        store.pin(held.row_key)  # if the cache evicted the record, the steps would have to run again
-        held.local = local
-        if held.others and self.is_linearizable and needs_conversion(held.others) and not has_linearizable_flag(local):
-            record = held.others  # what a majority has, this node included
+        while (local := store.find(used_key.slot, used_key.row_key)) is None:
+            self._within_step(partial(self._load, used_key))
+        store.pin(used_key.row_key)  # if the cache evicted the record, the steps would have to run again
+        used_key.local = local
+        if (
+            used_key.others
+            and self.is_linearizable
+            and needs_conversion(used_key.others)
+            and not has_linearizable_flag(local)
+        ):
+            record = used_key.others  # what a majority has, this node included
         else:
-            record = versions.merge(local, held.others) if held.others else local
-        if (held.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
+            record = versions.merge(local, used_key.others) if used_key.others else local
+        if (used_key.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
             raise NeedsSync
-        working_copy = self._keys.working_copy_of(held, record, held.others != b"", self._queue.lease)
+        working_copy = self._keys.working_copy_of(used_key, record, used_key.others != b"", self._queue.lease)
         working_copy.wall_ms = working_copy.now_ms = self.now_ms  # the steps may have waited
-        if held.is_remnant and not is_linearizable(record) and (not self.pending if self.is_linearizable else record):
+        if (
+            used_key.is_remnant
+            and not is_linearizable(record)
+            and (not self.pending if self.is_linearizable else record)
+        ):
             working_copy.record = self._keys.without_remnant(record)
         if self.is_linearizable and not self.pending:
-            self._keys.make_linearizable(working_copy, held.row_key)
+            self._keys.make_linearizable(working_copy, used_key.row_key)
         return working_copy
 
-    def _load(self, held: UsedKey) -> None:
+    def _load(self, used_key: UsedKey) -> None:
         """Loads a key's record from disk, and waits for it. The first load also fetches the other keys that the steps name,
         because waiting for them one by one would be slow (B4).
         """
-        row_keys = [held.row_key]
-        slot = held.slot
+        row_keys = [used_key.row_key]
+        slot = used_key.slot
         queue = self._queue
         if not self._has_loaded:
             self._has_loaded = True
@@ -182,12 +192,12 @@ class ReadSet(WorkingCopies):
         cold = [
             row_key
             for row_key in dict.fromkeys(row_keys)
-            if row_key == held.row_key or self._shared.store.find(slot, row_key) is None
+            if row_key == used_key.row_key or self._shared.store.find(slot, row_key) is None
         ]
         outcomes = wait_for_each(
             lambda row_key, then: self._shared.loader.load(slot, row_key, then, then), cold, len(cold)
         )
-        if isinstance(failure := outcomes[held.row_key], Failure):
+        if isinstance(failure := outcomes[used_key.row_key], Failure):
             raise failure
 
     def _within_step(self, work: Work) -> None:
@@ -302,9 +312,12 @@ class ReadSet(WorkingCopies):
             self._adopt_key(step.receipt_key, b"", working_copy.receipt)
 
     def _adopt_key(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
-        held = self._use(key)
-        held.local, held.record, held.floor, held.is_target = record, record, working_copy.stamp, True
-        self._shared.store.pin(held.row_key)
+        used_key = self._use(key)
+        used_key.local = record
+        used_key.record = record
+        used_key.floor = working_copy.stamp
+        used_key.is_target = True
+        self._shared.store.pin(used_key.row_key)
         self.working_copies[key] = working_copy
 
     def outdate(self, runs_fewer: bool = False) -> None:
@@ -397,28 +410,28 @@ class ReadSet(WorkingCopies):
         find = self._shared.store.find
         evicts = self.bucket.evicts
         for key, working_copy in paced_if_many(self.working_copies.items()):
-            survey.used.append(held := self.used_keys[key])
+            survey.used.append(used_key := self.used_keys[key])
             if working_copy.sum is not None:
-                self._shared.long_steps.run(held.slot, working_copy.whole)
-            record = find(held.slot, held.row_key)
-            if record is not held.local and not self._still_counts(held, record):
+                self._shared.long_steps.run(used_key.slot, working_copy.whole)
+            record = find(used_key.slot, used_key.row_key)
+            if record is not used_key.local and not self._still_counts(used_key, record):
                 survey.is_same = False
-            if working_copy.whole() is not held.record or working_copy.evicted_stamp is not None:
+            if working_copy.whole() is not used_key.record or working_copy.evicted_stamp is not None:
                 survey.writes = True
-            if record is None or not held.is_read or (evicts and held.may_be_evicted):
-                survey.unread.append(held)
-            if held.compared is None and not self.pending:
-                survey.uncompared.append(held)
-            elif held.compared != held.record[:CHECKSUM_BYTES]:
+            if record is None or not used_key.is_read or (evicts and used_key.may_be_evicted):
+                survey.unread.append(used_key)
+            if used_key.compared is None and not self.pending:
+                survey.uncompared.append(used_key)
+            elif used_key.compared != used_key.record[:CHECKSUM_BYTES]:
                 survey.has_changed = True
-            if not held.is_alike and is_agreed and not self.pending and self._is_to_share(held):
-                survey.lone.append(held)
+            if not used_key.is_alike and is_agreed and not self.pending and self._is_to_share(used_key):
+                survey.lone.append(used_key)
         return survey
 
     def all_still_count(self, used: list[UsedKey]) -> bool:
         find = self._shared.store.find
-        changed = [held for held in used if find(held.slot, held.row_key) is not held.local]
-        return all(self._still_counts(held, find(held.slot, held.row_key)) for held in changed)
+        changed = [used_key for used_key in used if find(used_key.slot, used_key.row_key) is not used_key.local]
+        return all(self._still_counts(used_key, find(used_key.slot, used_key.row_key)) for used_key in changed)
 
     def note_expiries(self) -> None:
         """Marks the run as outdated if its changes would bring back a key or a field that has expired since it began. A GET
@@ -433,67 +446,73 @@ class ReadSet(WorkingCopies):
             if working_copy.record is not before and not is_linearizable(before):  # a GET leaves that expiry to a step
                 self.is_outdated |= revives(before, working_copy.record, then_ms, now_ms)
 
-    def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
+    def _still_counts(self, used_key: UsedKey, record: bytes | None) -> bool:
         """Returns whether the last run is still valid for a key whose record at this node is now `record`.
 
         It is if the record is unchanged. In a step on very many keys, which would never find all of them unchanged, it also
         is if the key was only read. A SET that the step has not seen counts as later (R11).
         """
-        working_copy = self.working_copies[held.key]
-        is_only_read = working_copy.record is held.record and working_copy.evicted_stamp is None
+        working_copy = self.working_copies[used_key.key]
+        is_only_read = working_copy.record is used_key.record and working_copy.evicted_stamp is None
         if is_only_read and len(self.working_copies) > PACED_AT_ONCE and record is not None:
             return True
-        return is_same_record(record, held.local)
+        return is_same_record(record, used_key.local)
 
-    def _is_to_share(self, held: UsedKey) -> bool:
+    def _is_to_share(self, used_key: UsedKey) -> bool:
         """Returns whether the key is a large string that the run has changed, and whose old record has not been sent to W
         owners yet. Owners that lack some patches get these first, so that the step's change needs only its own patch (V3).
         """
-        if held.shared is not None or type(held.record) is not LargeString:
+        if used_key.shared is not None or type(used_key.record) is not LargeString:
             return False
-        after = self.working_copies[held.key].record
-        return after is not held.record and type(after) is LargeString
+        after = self.working_copies[used_key.key].record
+        return after is not used_key.record and type(after) is LargeString
 
     def note_compared(self, compared: list[UsedKey], unread: Container[int]) -> None:
         self.is_confirmed = True
-        for at, held in enumerate(compared):
-            held.compared, held.is_read = held.record[:CHECKSUM_BYTES], at not in unread and not held.others
+        for at, used_key in enumerate(compared):
+            used_key.compared = used_key.record[:CHECKSUM_BYTES]
+            used_key.is_read = at not in unread and not used_key.others
 
     # -- reading
 
     def forget_reads(self) -> None:
         self._is_name_read = False
-        for held in self.used_keys.values():
-            held.is_read = False
+        for used_key in self.used_keys.values():
+            used_key.is_read = False
 
     def fetch(self, unread: list[UsedKey]) -> None:
         """Reads these keys from their owners, or loads them from disk if they need no read, and waits for all."""
-        for at, held in enumerate(unread):
+        for at, used_key in enumerate(unread):
             if at and not at % PACED_AT_ONCE:
-                self._shared.long_steps.pause(held.slot)
+                self._shared.long_steps.pause(used_key.slot)
             self._awaited += 1
-            if held.is_sure:
-                self._shared.loader.load(held.slot, held.row_key, self.ended, self.failed)
+            if used_key.is_sure:
+                self._shared.loader.load(used_key.slot, used_key.row_key, self.ended, self.failed)
             else:
-                self._keys.ask_owners(held, again=held.is_read or self._asks_all_first(held))
+                self._keys.ask_owners(used_key, again=used_key.is_read or self._asks_all_first(used_key))
         self.wait_for_all()
 
-    def _asks_all_first(self, held: UsedKey) -> bool:
+    def _asks_all_first(self, used_key: UsedKey) -> bool:
         """Returns whether the first read of a key should go to all owners, as it does in a bucket that evicts while all are
         up. A read of fewer owners could spread an old copy whose successor the others have evicted (S7).
         """
-        if not (held.bucket.evicts and self._queue.lease.is_exact and held.all_answered is None) or held.level.synced:
+        if (
+            not (used_key.bucket.evicts and self._queue.lease.is_exact and used_key.all_answered is None)
+            or used_key.level.synced
+        ):
             return False
         topology = self._shared.topology
-        owners = topology.owners[held.slot]
-        is_settled = not topology.sets[topology.owner_set[held.slot]].moves
+        owners = topology.owners[used_key.slot]
+        is_settled = not topology.sets[topology.owner_set[used_key.slot]].moves
         return is_settled and topology.distant.isdisjoint(owners) and all(map(self._shared.peers.is_up, owners))
 
     def share(self, lone: list[UsedKey]) -> None:
         """Sends the records of these large strings to W owners, and waits for that."""
         self._awaited += len(lone)
-        for held in lone:
-            self._keys.writes.confirm(held.key, held.record, held.level, Sharing(self, held), 0, held.bucket)
+        for used_key in lone:
+            self._keys.writes.confirm(
+                used_key.key, used_key.record, used_key.level, Sharing(self, used_key), 0, used_key.bucket
+            )
         self.wait_for_all()
 
     def expect(self, count: int) -> None:
@@ -510,18 +529,18 @@ class ReadSet(WorkingCopies):
 
     # -- for its keys (used_key.py)
 
-    def found(self, held: UsedKey, record: bytes, is_second: bool) -> None:
-        held.is_read = True
-        held.is_alike = False
-        local = self._shared.store.find(held.slot, held.row_key)
-        self.is_outdated |= not is_same_record(local, held.local)  # the run has not used what was read
+    def found(self, used_key: UsedKey, record: bytes, is_second: bool) -> None:
+        used_key.is_read = True
+        used_key.is_alike = False
+        local = self._shared.store.find(used_key.slot, used_key.row_key)
+        self.is_outdated |= not is_same_record(local, used_key.local)  # the run has not used what was read
         if record and not is_same_record(local or b"", record):
-            held.others = record
+            used_key.others = record
             self.is_outdated = True
             self._keys.holding.add(self)
-        if record and held.key == self._queue.key:
-            held.is_remnant |= self._is_name_remnant
-        self.is_outdated |= is_second or held.has_votes or held.is_remnant
+        if record and used_key.key == self._queue.key:
+            used_key.is_remnant |= self._is_name_remnant
+        self.is_outdated |= is_second or used_key.has_votes or used_key.is_remnant
         self.ended()
 
     def note_fallback(self) -> None:
@@ -529,12 +548,12 @@ class ReadSet(WorkingCopies):
             self.is_sloppy = self.is_outdated = True
             self._queue.note_fallback()
 
-    def acknowledged(self, held: UsedKey, owner: bytes, batch_id: int, term: int) -> None:
-        if held.key == self._queue.key:
+    def acknowledged(self, used_key: UsedKey, owner: bytes, batch_id: int, term: int) -> None:
+        if used_key.key == self._queue.key:
             self._queue.lease.note_acknowledgement(owner, batch_id, term)
 
-    def raise_set(self, held: LeasedKey, record: bytes, written: bytes) -> None:
-        self._keys.racing_sets.raise_set(held, record, written)
+    def raise_set(self, leased_key: LeasedKey, record: bytes, written: bytes) -> None:
+        self._keys.racing_sets.raise_set(leased_key, record, written)
 
     def failed(self, error: Failure) -> None:
         self.failure = error
@@ -556,7 +575,7 @@ class ReadSet(WorkingCopies):
 
     def _forget_keys(self) -> None:
         self._keys.holding.discard(self)
-        for held in self.used_keys.values():
-            self._shared.store.unpin(held.row_key)
+        for used_key in self.used_keys.values():
+            self._shared.store.unpin(used_key.row_key)
         self.used_keys = {}
         self.working_copies = {}

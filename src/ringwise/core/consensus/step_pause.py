@@ -33,19 +33,19 @@ class StepPause:
         for go_on in waiting:
             go_on()
 
-    def after_end(self, hold: object, slot: int, then: Work) -> None:
-        """Calls `then` when the pause has ended. Until then, the attempt `hold` does not count as writing, and the deadlines
+    def after_end(self, attempt: object, slot: int, then: Work) -> None:
+        """Calls `then` when the pause has ended. Until then, the attempt does not count as writing, and the deadlines
         of the steps in its slot stand still (B6).
         """
         self._waiting += self._long_steps.keep_busy(slot), then
-        self.leave(hold)
+        self.leave(attempt)
 
-    def enter(self, hold: object) -> None:
-        """Counts the attempt `hold` as writing, so that a pause waits for it. The caller has checked that no pause is on."""
-        self._writing.add(hold)
+    def enter(self, attempt: object) -> None:
+        """Counts the attempt as writing, so that a pause waits for it. The caller has checked that no pause is on."""
+        self._writing.add(attempt)
 
-    def leave(self, hold: object) -> None:
-        self._writing.discard(hold)
+    def leave(self, attempt: object) -> None:
+        self._writing.discard(attempt)
         if self._when_idle:
             self._tell_if_idle()
 

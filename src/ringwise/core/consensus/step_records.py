@@ -36,18 +36,20 @@ def exists(record: bytes, wall_ms: int) -> bool:
     return versions.visible_version(head_of(record), wall_ms) is not None
 
 
-def small_row(held: LeasedKey, after: bytes) -> Row | None:
+def small_row(leased_key: LeasedKey, after: bytes) -> Row | None:
     """Returns the row that carries a key's change to the other owners, or None if the change is too large to share a frame.
     It may raise PageUnreadable.
     """
     # hot path
-    base = held.record[:CHECKSUM_BYTES]
+    base = leased_key.record[:CHECKSUM_BYTES]
     sent = after
     if type(after) is not bytes:
-        if type(after) is LargeString or size_of_change(held.record, after) > CHANGE_BYTES_MAX:
+        if type(after) is LargeString or size_of_change(leased_key.record, after) > CHANGE_BYTES_MAX:
             return None
         base, sent = collection_sync.as_sent(base, after)
-    return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (held.slot, held.row_key, base, sent)
+    return (
+        None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (leased_key.slot, leased_key.row_key, base, sent)
+    )
 
 
 def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:

@@ -19,9 +19,9 @@ class Group(Protocol):
     """What a used key reports its reads and writes to: the `ReadSet` of its steps (read_set.py)."""
 
     def note_fallback(self) -> None: ...
-    def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
-    def raise_set(self, held: LeasedKey, record: bytes, written: bytes) -> None: ...
-    def acknowledged(self, held: UsedKey, owner: bytes, batch_id: int, term: int) -> None: ...
+    def found(self, used_key: UsedKey, record: bytes, is_second: bool) -> None: ...
+    def raise_set(self, leased_key: LeasedKey, record: bytes, written: bytes) -> None: ...
+    def acknowledged(self, used_key: UsedKey, owner: bytes, batch_id: int, term: int) -> None: ...
     def failed(self, error: Failure) -> None: ...
     def ended(self) -> None: ...
 
@@ -105,14 +105,14 @@ class Sharing(NullSink):
     string.
     """
 
-    def __init__(self, group: Group, held: UsedKey) -> None:
+    def __init__(self, group: Group, used_key: UsedKey) -> None:
         self._group = group
-        self._held = held
-        self._checksum = held.record[CHECKSUM]
-        held.shared = b""
+        self._used_key = used_key
+        self._checksum = used_key.record[CHECKSUM]
+        used_key.shared = b""
 
     def stored(self, index: int, record: bytes) -> None:
-        self._held.shared = self._checksum
+        self._used_key.shared = self._checksum
         self._group.ended()
 
     def failed(self, index: int, error: Failure) -> None:

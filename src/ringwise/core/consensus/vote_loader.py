@@ -19,7 +19,8 @@ from ringwise.core.local.step_rows import (
     steps_in,
 )
 
-NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
+NAMES_LOADED = 1000
+LOAD_TRIES_MAX = 20
 GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
 
 
@@ -58,7 +59,8 @@ class VoteLoader(NodeProtocol):
         the slot.
         """
         if names is None and self._tries < LOAD_TRIES_MAX:
-            self._has_begun, self._tries = False, self._tries + (not self._store.losses.is_salvaging)
+            self._has_begun = False
+            self._tries += not self._store.losses.is_salvaging
             return
         lanes = [key[len(STEPS) :] for _, key in names or () if key.startswith(STEPS)]
         self._read(lanes, self._end if names is None else upto)

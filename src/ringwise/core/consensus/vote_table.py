@@ -230,7 +230,8 @@ class VoteTable(NodeProtocol):
             self._settle(group, ballot)
         elif ballot > group.accepted:
             if not group.changes:
-                group.epoch, group.since_ms = epoch, self._now.now_ms
+                group.epoch = epoch
+                group.since_ms = self._now.now_ms
             group.accepted = ballot
             group.changes = changes
             self.pending[group.lane] = group
@@ -421,9 +422,8 @@ class VoteTable(NodeProtocol):
         for name in filter(pending.__contains__, vote.groups):
             end_pending(name)
         for name in filter(self.groups.__contains__, vote.groups):
-            self._open_step(
-                group := self._group(name, vote.groups[name].slot, vote.proposal.scope), ballot, vote.is_near
-            )
+            group = self._group(name, vote.groups[name].slot, vote.proposal.scope)
+            self._open_step(group, ballot, vote.is_near)
             self._settle(group, ballot)
         self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
 
@@ -446,7 +446,8 @@ class VoteTable(NodeProtocol):
             group = self.promise(
                 name, each.slot, ballot, each.row_keys, proposal.is_synced, proposal.scope, vote.is_near
             )
-            group.promised, group.used_ms = ballot, vote.used_ms  # The floor may have risen meanwhile.
+            group.promised = ballot  # The floor may have risen meanwhile.
+            group.used_ms = vote.used_ms
             group.must_tell |= vote.must_tell
             if vote.is_accepted:
                 self.accept(group, ballot, proposal.epoch, each.intent or b"")
@@ -579,9 +580,15 @@ class VoteTable(NodeProtocol):
         name = lane.removesuffix(LOCAL_LANE) if stored.scope == LOCAL else lane
         self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
         group = self._group(name, stored.slot, stored.scope) if name else self._ceiling
-        group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
-        group.asked, group.row, group.is_row_open = stored.ballot, checksum, stored.is_open
-        group.must_tell, group.may_change, group.row_key = True, stored.is_open, row_key_of(lane)
+        group.accepted = stored.ballot
+        group.changes = stored.changes
+        group.epoch = stored.epoch
+        group.asked = stored.ballot
+        group.row = checksum
+        group.is_row_open = stored.is_open
+        group.must_tell = True
+        group.may_change = stored.is_open
+        group.row_key = row_key_of(lane)
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -89,7 +89,9 @@ class WriteBarriers(NodeProtocol):
         """Gives this turn's write barrier its stamp, and sends it to the owners. It runs at the end of the turn."""
         barrier = self.open
         assert barrier is not None
-        self.open, barrier.stamp, barrier.id = None, self._clock.issue(), self._peers.next_id()
+        self.open = None
+        barrier.stamp = self._clock.issue()
+        barrier.id = self._peers.next_id()
         self._sent[barrier.id] = barrier
         frame = encode(BarrierRequest(barrier.id, barrier.stamp + ROOM, sorted(barrier.slots)))
         for owner in sorted(barrier.missing):
@@ -162,10 +164,11 @@ class WriteBarriers(NodeProtocol):
         question.last_id = question.last_id or self._peers.next_id()
         peer = question.link.peer
         slots = set(question.message.slots)
-        if self._peers.is_free(peer) and not any(
+        may_answer = self._peers.is_free(peer) and not any(
             isinstance(each, WriteRequest) and each.id < question.last_id and not slots.isdisjoint(each.batch.slots)
             for each in self._peers.unanswered(peer)
-        ):
+        )
+        if may_answer:
             self._peers.post(question.link, encode(BarrierReply(question.message.id)))
             return True
         return self._now.now_ms - question.arrived_ms > self._hedge_ms([peer])

@@ -485,7 +485,8 @@ class Leases(NodeProtocol):
             peers.post(link, encode(Settled(0, request.settled)))
         if not (request.slots or request.released or request.withdrawn):
             return
-        request.id, request.started_ms = peers.next_id(), self._now.now_ms
+        request.id = peers.next_id()
+        request.started_ms = self._now.now_ms
         message = AcquireLease(request.id, self._topology.epoch, request.slots, request.released, self._clock.last)
         frame = encode(self._with_ballots(message, request) if request.prepares or request.withdrawn else message)
         if request.slots:
@@ -527,7 +528,8 @@ class Leases(NodeProtocol):
         if message.refused:
             sync_topology(self._peers, self._topology, link, {message.refused})
         elif not was_queued:
-            self._answered[link.peer], self._heard_ms[link.peer] = message.id, self._now.now_ms
+            self._answered[link.peer] = message.id
+            self._heard_ms[link.peer] = self._now.now_ms
             self._unanswered.pop(message.id, None)
         grant = link.peer, message.id, message.term
         for row_key, checksum in message.checksums.items():

@@ -268,13 +268,8 @@ class Granter(NodeProtocol):
 
     def is_locked_here(self, name: bytes) -> bool:
         """Returns whether this node's own participant in a transaction holds the lease with this name."""
-        return (leaseholder := self._leaseholders.get(name)) is not None and (
-            leaseholder[0].peer,
-            leaseholder[0].id,
-        ) == (
-            self._peers.me,
-            BULK_ID,
-        )
+        leaseholder = self._leaseholders.get(name)
+        return leaseholder is not None and leaseholder[0].peer == self._peers.me and leaseholder[0].id == BULK_ID
 
     def lock(self, asker: Asker, groups: Iterable[messages.BulkGroup]) -> None:
         """Grants a transaction's participant the leases of those groups that are free. It skips the others, and never queues."""
@@ -368,7 +363,8 @@ class Granter(NodeProtocol):
                 continue
             if is_synced:
                 synced = synced or structs.replace(grants, checksums={}, promised={})
-                synced.checksums[name], synced.promised[name] = grants.checksums.pop(name), record[CHECKSUM]
+                synced.checksums[name] = grants.checksums.pop(name)
+                synced.promised[name] = record[CHECKSUM]
             else:
                 grants.promised[name] = record[CHECKSUM]
         if grants.promised:
@@ -420,8 +416,10 @@ class Granter(NodeProtocol):
         if leaseholder is None or leaseholder[0].peer != peer or leaseholder[0].id == BULK_ID:
             return False
         self._leaseholders[row_key] = *self._leaseholders.pop(row_key)[:2], self._now.now_ms
-        asker, lapsed = leaseholder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again
-        return not (isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id)
+        asker = leaseholder[0]
+        lapsed = self._lapsed.get(peer)  # a frame that came twice may have got the key again
+        has_lapsed = isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id
+        return not has_lapsed
 
     def confirm_lease(self, peer: NodeId, question: ConfirmLease) -> bool:
         """Returns whether this owner can confirm that no other update of the key succeeds without seeing the write of `peer`.

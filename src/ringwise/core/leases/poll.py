@@ -18,7 +18,8 @@ from ringwise.core.peers.messages import AcceptStep, Answer, NodeId, PrepareStep
 from ringwise.core.peers.requests import Peers
 
 BYTES_A_TIMEOUT = 4 * 1024 * 1024  # a large question gets more time
-SHARED_MAX, SHARED_BYTES_MAX = 100, 2_000  # questions in a frame, and the size of each
+SHARED_MAX = 100  # questions in a frame
+SHARED_BYTES_MAX = 2_000  # A larger question gets a frame of its own.
 
 
 class Polls(NodeProtocol):
@@ -103,7 +104,8 @@ class Poll(Request):
         self._peers = polls.peers
         topology = polls.topology
         self.replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
-        self.id, self.started_ms = self._peers.next_id(), self._peers.now.now_ms
+        self.id = self._peers.next_id()
+        self.started_ms = self._peers.now.now_ms
         self.answers: dict[NodeId, bool | None] = {}  # by owner; None if the owner will not answer
         self.agreed: list[NodeId] = []
         self.awaited = {self._peers.me}

@@ -37,13 +37,14 @@ def _expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int) -> tuple
     if value is None:
         return False, None
     old, new = value.expiry_ms or inf, expiry_ms or inf  # for GT and LT, a key without expiry lives for ever
-    if (
+    stays_unchanged = (
         (conditions & NX and value.expiry_ms)
         or (conditions & XX and not value.expiry_ms)
         or (conditions & GT and new <= old)
         or (conditions & LT and new >= old)
         or (not expiry_ms and not value.expiry_ms)
-    ):
+    )
+    if stays_unchanged:
         return False, value.value
     if has_expired(expiry_ms, working_copy.now_ms):
         working_copy.write(DELETE_KEY)

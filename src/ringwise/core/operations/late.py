@@ -57,7 +57,8 @@ def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
     value = newest_of(versions.living_versions(merged))
     if value is not None and (large := as_indexed(merged)) is not None:
         merged = without(large, Ended(value.stamp))
-    large, in_late = as_indexed(merged), as_indexed(late)
+    large = as_indexed(merged)
+    in_late = as_indexed(late)
     some = _with_one_member(merged, large is not None and not large.is_pure)
     agreed = _with_one_member(state, value is not None)
 

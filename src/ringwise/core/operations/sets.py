@@ -70,7 +70,8 @@ def set_pop(working_copy: WorkingCopy, count: int, seed: int) -> list[bytes]:
 def set_store(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> None:
     """Replaces whatever the key holds by a set of these members, or deletes the key if there are none."""
     if len(members) > AT_ONCE:
-        add, store = partial(set_add, working_copy, bytes_max), partial(set_store, working_copy, bytes_max)
+        add = partial(set_add, working_copy, bytes_max)
+        store = partial(set_store, working_copy, bytes_max)
         in_parts(working_copy, members, lambda part: add(*part), lambda part: store(*part))
     elif members:
         replaced = versions.living_versions(working_copy.record)

@@ -186,9 +186,10 @@ def _put_fields(
     working_copy: WorkingCopy, bytes_max: int, kind: Kind, written: dict[bytes, Shown], removed: list[bytes]
 ) -> None:
     if pairs := [part for name, shown in written.items() for part in (name, shown.value)]:
-        hashes.hash_set(working_copy, bytes_max, *pairs) if kind is HASH else sorted_sets.score_set(
-            working_copy, bytes_max, 0, *pairs
-        )
+        if kind is HASH:
+            hashes.hash_set(working_copy, bytes_max, *pairs)
+        else:
+            sorted_sets.score_set(working_copy, bytes_max, 0, *pairs)
     if expiries := [(FIELD_EXPIRY, expiry_value(name, at_ms)) for name, (_, at_ms) in written.items() if at_ms]:
         working_copy.write_each(expiries, ())
     (hashes.hash_remove if kind is HASH else sorted_sets.score_remove)(working_copy, *removed)

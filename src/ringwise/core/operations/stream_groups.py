@@ -235,9 +235,9 @@ def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
         if pending is not None:
             visit.drop(id_)
         return None
-    if not (
-        claim.forces if pending is None else claim.idle_ms <= max(0, visit.working_copy.now_ms - pending.delivered_ms)
-    ):
+    now_ms = visit.working_copy.now_ms
+    may_claim = claim.forces if pending is None else claim.idle_ms <= max(0, now_ms - pending.delivered_ms)
+    if not may_claim:
         return []
     counted = (1 if pending is None else pending.deliveries) + claim.is_delivery
     visit.give(id_, claim.delivered_ms, counted if claim.deliveries < 0 else claim.deliveries)

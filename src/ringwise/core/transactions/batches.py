@@ -17,7 +17,8 @@ from ringwise.core.fibers import Work, wait
 from ringwise.core.timers import Timers
 from ringwise.core.turn_clock import TurnClock
 
-STEPS_MAX, SIZE_MAX = 32, 1024  # A batch has at most so many steps, and so many lines or keys.
+STEPS_MAX = 32  # A batch has at most so many steps.
+SIZE_MAX = 1024  # A batch has at most so many commands or keys.
 # While several clients commit at once, a batch waits for further steps for this share of the time that the last one took.
 DELAY_SHARE = 0.1
 DELAY_MS_MIN, DELAY_MS_MAX = 5, 50  # Timers are too coarse for a shorter delay.

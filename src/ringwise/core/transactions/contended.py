@@ -11,7 +11,8 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.turn_clock import TurnClock
 
-REMEMBERED_MS, REMEMBERED_MAX = 5_000, 10_000
+REMEMBERED_MS = 5_000
+REMEMBERED_MAX = 10_000
 
 
 class ContendedGroups:

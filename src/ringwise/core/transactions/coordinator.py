@@ -301,9 +301,8 @@ class Attempt:
             self._transactions.locking.unlock(self.name)
         outcomes = self._ask_all({leaseholder: Order([], [], COMMIT) for leaseholder in changed}) if changed else {}
         self.end()
-        if (
-            failed := {leaseholder for leaseholder, each in outcomes.items() if isinstance(each, Failure)}
-        ) or not is_whole:
+        failed = {leaseholder for leaseholder, each in outcomes.items() if isinstance(each, Failure)}
+        if failed or not is_whole:
             self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:

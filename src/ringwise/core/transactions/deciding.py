@@ -42,10 +42,8 @@ class Decision:
         row_key = bucket.row_key(key)
         self._tools = tools
         self._voting = voting
-        decide(
-            working_copy := WorkingCopy(b"", shared.now.wall_ms, shared.now.wall_ms, shared.dots, shared.clock, bucket),
-            True,
-        )
+        working_copy = WorkingCopy(b"", shared.now.wall_ms, shared.now.wall_ms, shared.dots, shared.clock, bucket)
+        decide(working_copy, True)
         if bucket.rules.evicts:  # S7: a linearizable key is never evicted.
             mark(working_copy)
         row = slot, row_key, b"", working_copy.record

@@ -40,9 +40,8 @@ class Leaseholders:
         # hot path
         if (leaseholder := self.by_slot.get(slot := self._bucket.slot_of(key))) is None:
             owners = self._topology.serving[slot]
-            leaseholder = self.by_slot[slot] = self._by_owners[owners] = self._by_owners.get(owners) or self._choose(
-                slot
-            )
+            leaseholder = self._by_owners.get(owners) or self._choose(slot)
+            self.by_slot[slot] = self._by_owners[owners] = leaseholder
         return leaseholder
 
     def _choose(self, slot: int) -> NodeId:

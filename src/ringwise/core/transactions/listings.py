@@ -62,7 +62,8 @@ class Listing:
         up = [*filter(self._peers.is_up, self._watchers)]
         answers = wait_for_each(lambda member, then: self._contacts.ask(member, request, then), up, len(up))
         reports = {node: answer.data for node, answer in answers.items() if answer is not None and not answer.code}
-        self._watchers, self._round = sorted(reports), self._round._replace(number=self._round.number + 1)
+        self._watchers = sorted(reports)
+        self._round = self._round._replace(number=self._round.number + 1)
         for replicas in self._sets:
             if not replicas.is_majority([each for each in replicas.writers if each in reports]):
                 asked = [each for each in replicas.writers if each in answers]

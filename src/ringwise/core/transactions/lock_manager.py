@@ -178,7 +178,8 @@ class LockManager(NodeProtocol):
             if entry.decision not in self.entries:  # An earlier answer has ended its transaction.
                 continue
             if entry.stage is QUEUED and _is_of_leaseholder(entry.lock):
-                entry.stage, entry.enforced_ms = HELD, self._now.now_ms
+                entry.stage = HELD
+                entry.enforced_ms = self._now.now_ms
                 self._locked.enforce(entry.decision, entry.lock)
             elif entry.stage is QUEUED and not entry.blocked:
                 lock = entry.lock
@@ -187,7 +188,8 @@ class LockManager(NodeProtocol):
                 else:
                     self._enforce(entry)
             if entry.stage is DRAINING and self._is_drained(entry):
-                entry.stage, entry.unanswered = HELD, entry.unanswered or [0]
+                entry.stage = HELD
+                entry.unanswered = entry.unanswered or [0]
             elif entry.stage is DRAINING:
                 self._turn.next |= turn_end.LOCKS
             if entry.stage is HELD or entry.blocked:
@@ -199,7 +201,9 @@ class LockManager(NodeProtocol):
             entry.tell(LockStands(entry.unanswered.pop(), entry.decision, is_queued))
 
     def _enforce(self, entry: _Entry) -> None:
-        entry.stage, entry.enforced_ms, names = DRAINING, self._now.now_ms, entry.lock.names
+        entry.stage = DRAINING
+        entry.enforced_ms = self._now.now_ms
+        names = entry.lock.names
         self._locked.enforce(entry.decision, entry.lock)
         entry.with_steps = [group for group in self._updates.leaseholder.by_name if lock_name(group) in names]
         for group in [each for each in self._granter.names if lock_name(each) in names]:

@@ -91,7 +91,8 @@ class Locking(NodeProtocol):
         for owner in filter(self._may_wait_for, self._in_order(locks)):
             patience_ms = self._hedge_ms([owner]) * 2**wanted.slow_owners
             lease.owners.append(owner)
-            lease.granted, lease.answer_ms = Future(), self._now.now_ms + patience_ms
+            lease.granted = Future()
+            lease.answer_ms = self._now.now_ms + patience_ms
             if lease.has_queued:
                 self._deadlines.wake()
             self._ask(owner, decision, locks[owner])

@@ -206,13 +206,11 @@ class Participant:
             self._promise_place(order.placement, voting.level)
             return
         if not self._is_locked:
-            self._is_locked, to_lock = True, [*used.to_lock.values()]
+            self._is_locked = True
+            to_lock = [*used.to_lock.values()]
             self.has_changes = self._admit([each.changes[0] for each in to_lock if each.changes])
-            if (
-                self.has_changes
-                and order.decides
-                and can_decide(self._tools, voting, self.bucket.slot_of(order.decision))
-            ):
+            is_decider = self.has_changes and order.decides
+            if is_decider and can_decide(self._tools, voting, self.bucket.slot_of(order.decision)):
                 self._decision = Decision(self._tools, voting, self._writer, self.bucket, order.decision)
                 to_lock.insert(0, self._decision.group)
             # Other participants may still run. Only a decision proves that a lock without changes has outlasted them.
@@ -220,8 +218,10 @@ class Participant:
         voting.prepare(to_lock, used.to_check if order.kind == CHECK else [])
         passed_ms = round(self._shared.now.now_ms - self.since_ms)
         self._shared.slices.run(used.check_fields, self.terms.wall_ms - self.terms.lead_ms + passed_ms)
-        report.expiry_ms, report.is_checked = float(used.expiry_ms), order.kind == CHECK or not used.to_check
-        report.has_changes, report.is_synced = self.has_changes, voting.level.synced
+        report.expiry_ms = float(used.expiry_ms)
+        report.is_checked = order.kind == CHECK or not used.to_check
+        report.has_changes = self.has_changes
+        report.is_synced = voting.level.synced
         report.can_decide = self._decision is not None
         if self.terms.tells_checksums:
             changes = (each for group in used.to_lock.values() for each in group.changes)

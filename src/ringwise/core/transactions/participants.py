@@ -86,7 +86,10 @@ class Participants(NodeProtocol):
         if lease is None or lease.is_working or lease.link is None:
             self._refuse(link, request.id, Busy(ABORTED), {})
             return
-        lease.link, lease.last_id, lease.heard_ms, lease.is_working = link, request.id, self._now.now_ms, True
+        lease.link = link
+        lease.last_id = request.id
+        lease.heard_ms = self._now.now_ms
+        lease.is_working = True
         self._shared.fibers.start(self._serve, lease, link, order)
 
     def _is_new(self, link: Link, request_id: int) -> bool:

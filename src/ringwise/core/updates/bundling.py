@@ -31,7 +31,8 @@ from ringwise.core.sink import Sink
 CONTENDED_STEPS_MIN = 3
 SENT_FOR_MS = 500  # A key is bundled for so long. Then this node finds out whether it is still contended.
 LONE_BUNDLES_MAX = 4  # After so many bundles of one command in a row, the contention was only a burst.
-BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each
+BUNDLED_MAX = 64  # commands in a bundle
+BUNDLED_BYTES_MAX = 4096  # A larger command is not bundled.
 
 
 class Bundling(NodeProtocol):
