@@ -25,20 +25,23 @@ REVIEW_MS = 250.0
 
 
 class Audience(NodeProtocol):
-    """Sets `has_events` of the buckets, and calls `changed` afterwards."""
+    """Switches key events on for the buckets that somebody may hear, and off for the others, by setting `has_events`.
+
+    It calls `changed` after each switch.
+    """
 
     def __init__(
         self, shared: SharedState, broker: Broker, forwarding: Forwarding, updates: Updates, changed: Callable[[], None]
     ) -> None:
         super().__init__(shared)
         self.ending: set[Bucket] = set()
-        self.last_load = 0  # that began before a bucket got events
+        self.last_load = 0  # the number of the last load from disk that began before a bucket got events
         self._broker = broker
         self._forwarding = forwarding
         self._updates = updates
         self._changed = changed
         self._is_set = bool(published_by(self._topology.document))
-        self._unheard_ms: dict[Bucket, float] = {}  # since when
+        self._unheard_ms: dict[Bucket, float] = {}  # since when nobody has heard each bucket's events
         self._earlier_changes: Iterator[bool] = iter(())
         for bucket in self._buckets:  # a node that starts knows no subscription yet
             bucket.has_events = self._is_set
@@ -57,6 +60,10 @@ class Audience(NodeProtocol):
             self._end([bucket for bucket in self._buckets if bucket.has_events])
 
     def _add_heard(self) -> None:
+        """Switches key events on for each bucket that may now have a subscriber.
+
+        If a subscriber is known, the broker is held until the changes that began without events have ended.
+        """
         silent = [each for each in self._buckets if not each.has_events or each in self.ending] if self._is_set else []
         if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
             return
@@ -71,7 +78,10 @@ class Audience(NodeProtocol):
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
-        """Yields until those under way have ended, or for so long that peers would soon take this node for silent."""
+        """Yields True for as long as changes that began before the call, or follow from those, are still under way.
+
+        It gives up after half a request timeout, because peers would soon take this node for silent.
+        """
         since_ms = self._now.now_ms
         for _ in range(GENERATIONS):
             request = self._peers.last_id
@@ -88,7 +98,11 @@ class Audience(NodeProtocol):
         return SOON if is_held else inf
 
     def _review(self) -> float:
-        """Not after each change of the subscriptions, because it looks at each bucket."""
+        """Finds the buckets whose events nobody has heard for LINGER_MS, and switches their events off. Returns when to run
+        next.
+
+        It runs at most every REVIEW_MS, and not after each change of the subscriptions, because it examines every bucket.
+        """
         if not self._is_set:
             return inf
         if (

@@ -45,7 +45,7 @@ Publish: TypeAlias = Callable[[Bucket, Expiry, bool], None]  # the flag says whe
 
 
 def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
-    """None if it was flushed or dropped since."""
+    """Returns the bucket of a row key, or None if that bucket was flushed or dropped since."""
     buckets = shared.buckets
     return (
         buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES])) if row_key[:BUCKET_BYTES] in buckets.live else None
@@ -53,8 +53,11 @@ def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
 
 
 class ExpiryEvents(NodeProtocol):
-    """Exists while expiries are published. `restarted_ms`: when this node started, if that was so before; else 0.
-    The `timer` calls `go_on`."""
+    """Decides whether and when this node publishes the expiries that it finds. It exists only while expiry events are on.
+
+    `restarted_ms` is the wall time of this node's start if these events were already on then, and otherwise 0. The `timer`
+    calls `go_on`.
+    """
 
     def __init__(
         self,
@@ -68,7 +71,7 @@ class ExpiryEvents(NodeProtocol):
         super().__init__(shared)
         self.known = KnownExpiries()
         self._timer = timer
-        self._down: list[NodeId] = []  # at the last look
+        self._down: list[NodeId] = []  # the members that were down at the last run of `go_on`
         timer.wake()
         # When each member was last seen to be down, by the wall clock.
         self.away_ms = away_ms
@@ -84,6 +87,9 @@ class ExpiryEvents(NodeProtocol):
             self.known.begin(restarted_ms - KEPT_MS)
 
     def go_on(self) -> float:
+        """Notes which members are down, and starts the reads that confirm the kept expiries which are due. Returns when to
+        run next.
+        """
         were_down = self._down
         self._down = [each for each in self._topology.members if not self._peers.is_up(each)]
         self.away_ms.update(dict.fromkeys(were_down + self._down, self._now.wall_ms))
@@ -94,7 +100,9 @@ class ExpiryEvents(NodeProtocol):
         return min([self._now.now_ms + FOUND_WITHIN_MS if self._down else inf, *due_ms])
 
     def _delay_ms(self, owner: NodeId) -> float:
-        """For which an expiry is kept."""
+        """Returns for how many milliseconds this node keeps an expiry that `owner` should publish, before it confirms or
+        forgets that expiry.
+        """
         return OWN_DELAY_MS if owner == self._peers.me else DELAY_MS if self._was_away(owner) else KEPT_MS
 
     def _was_away(self, member: NodeId) -> bool:
@@ -108,7 +116,11 @@ class ExpiryEvents(NodeProtocol):
         self.known.forget(done_ms, self._now.wall_ms)
 
     def note(self, expiry: Expiry) -> None:
-        """This node's copy of the key has expired."""
+        """Handles the expiry of this node's copy of a key, or of its fields.
+
+        The first live owner publishes it at once, unless it is in doubt. Otherwise the node keeps the expiry, to confirm and
+        publish it later if needed.
+        """
         me = self._peers.me
         owners = self._topology.serving[slot_of_row(expiry.row_key)]
         if not (bucket := bucket_of(self._shared, expiry.row_key)) or not self._is_news(expiry) or me not in owners:
@@ -130,7 +142,10 @@ class ExpiryEvents(NodeProtocol):
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.row_key))
 
     def note_before_change(self, expiry: Expiry) -> None:
-        """This node is about to replace the expired record. Afterwards no owner could find or confirm its expiry."""
+        """Publishes an expiry at once, unless that was done before, because this node is about to replace the expired record.
+
+        Afterwards no owner could find or confirm the expiry.
+        """
         # Other owners have found an older one, unless this node has missed a change that put it off.
         if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (
             bucket := bucket_of(self._shared, expiry.row_key)
@@ -142,7 +157,10 @@ class ExpiryEvents(NodeProtocol):
     # -- those that are kept
 
     def _take_due(self) -> list[Expiry]:
-        """Forgets the old ones of owners that have stayed up."""
+        """Removes the kept expiries whose delay has passed, and returns those that this node has to confirm by a read.
+
+        The expiries of other owners that have stayed up are forgotten, because those owners have published them.
+        """
         due: list[Expiry] = []
         for owner, kept in self._kept.items():
             is_needed = owner == self._peers.me or self._was_away(owner)
@@ -163,7 +181,12 @@ class ExpiryEvents(NodeProtocol):
             self._reading.pop(expiry, None)
 
     def _judge(self, expiry: Expiry, record: bytes | None) -> None:
-        """An empty record was collected or evicted. If a majority stays away, this node's copy is all that is known."""
+        """Publishes a kept expiry if the `record` that a quorum read has returned confirms it, or is empty because it was
+        collected or evicted.
+
+        None means that the read has failed, and it is tried again later. If reads fail for KEPT_MS, the node trusts its own
+        copy, and publishes.
+        """
         if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.row_key)):
             return
         if record is None and self._now.wall_ms < max(expiry.ends_ms, self._restarted_ms) + KEPT_MS:

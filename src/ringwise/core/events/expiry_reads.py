@@ -49,11 +49,16 @@ class ExpiryReads(NodeProtocol):
         self._leased = granter.names
 
     def may_be_in_step(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether its group is leased at this node, or any node has just told of a long step in its slot (B6)."""
+        """Returns whether a step on the key may be under way: its group is leased at this node, or a node has just reported a
+        long step in its slot (B6).
+        """
         busy_ms = self._shared.long_steps.since_ms(bucket.slot_of(key), -inf)
         return busy_ms > self._now.now_ms - self._timeout_ms or bucket.row_key(bucket.group_of(key)) in self._leased
 
     def read(self, bucket: Bucket, key: bytes, then: Then) -> None:
+        """Reads the key at a majority, after any step that may be under way on it. `then` gets the record, or None if the
+        read has failed.
+        """
         if self.may_be_in_step(bucket, key):
             self._updates.run(key, Step(READ_LATEST), STRONG, _Reader(then), 0, bucket)
         else:

@@ -12,6 +12,8 @@ LATE_MS = LINGER_MS + 5_000  # the expiry index may have a key so long after its
 
 
 class KnownExpiries:
+    """Remembers the expiries that this node has found lately, so that it reports each only once."""
+
     def __init__(self) -> None:
         self._old_ms = NEVER  # expiries up to this time are no news
         # In two generations: when each key ended, by row key.
@@ -20,12 +22,17 @@ class KnownExpiries:
         self._generation_ms = 0  # when the present one began
 
     def begin(self, wall_ms: int) -> None:
-        """Before this time, events were off, or this node did not run."""
+        """Sets the time from which expiries count as new, unless it is set already. Before that time, events were off, or
+        this node did not run.
+        """
         if self._old_ms == NEVER:
             self._old_ms = wall_ms - 1
 
     def add(self, row_key: bytes, ends_ms: int, of_fields: bool = False) -> bool:
-        """Returns whether it is news. An expiry of fields also stands for the earlier ones of its hash."""
+        """Remembers that a key has expired at `ends_ms`, and returns whether that expiry is new, and recent enough to report.
+
+        With `of_fields`, it is an expiry of hash fields, which also stands for all earlier expiries of that hash.
+        """
         known = self._known.get(row_key, 0), self._known_before.get(row_key, 0)
         is_news = ends_ms > self._old_ms and (ends_ms > max(known) if of_fields else ends_ms not in known)
         if is_news:
@@ -33,7 +40,9 @@ class KnownExpiries:
         return is_news
 
     def forget(self, done_ms: int, wall_ms: int) -> None:
-        """The store has found all expiries up to `done_ms`."""
+        """Forgets old expiries, now that the store has found all expiries up to `done_ms`. Expiries from well before that
+        time no longer count as new.
+        """
         self._old_ms = max(self._old_ms, done_ms - LATE_MS)
         if self._old_ms >= self._generation_ms:
             self._known_before = self._known

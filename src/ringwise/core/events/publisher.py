@@ -37,7 +37,11 @@ _EXPIRY_LETTERS = frozenset(letter for events in _OF_EXPIRY.values() for letter,
 
 
 class Announcement(Sink):
-    """The events of one write or step. It is the sink of that, and passes the outcome on. `is_write`: with `stored`."""
+    """Collects the key events of one write or step, to be published when that is acknowledged.
+
+    It is the sink of the write or step, and passes the outcome on to `sink`. With `is_write`, it reports an update to that
+    sink as `stored`.
+    """
 
     def __init__(self, publisher: KeyEvents, bucket: Bucket, sink: Sink, is_write: bool = False) -> None:
         self._publisher = publisher
@@ -46,24 +50,29 @@ class Announcement(Sink):
         self._is_write = is_write
         self.events: list[tuple[bytes, Event]] = []  # with their keys
         self.is_acknowledged = False
-        self.is_expiry = False  # all its events are those of one
+        self.is_expiry = False  # whether all its events belong to one expiry
         self.expiries: dict[bytes, KeyEvent] = {}  # by key: what goes along with its `expired`
-        self.waits_until_ms = 0.0  # its last event, a `move_to`
-        self._found: set[bytes] = set()  # keys
+        self.waits_until_ms = 0.0  # Its last event, a `move_to`, waits until then.
+        self._found: set[bytes] = set()  # the keys that this run has already changed or examined
 
     # -- while it runs
 
     def begin(self) -> None:
+        """Starts a run of the step: discards the events of any earlier run, and moves to the end of the publisher's queue."""
         self.events = []
         self._found = set()
         self._publisher.enqueue(self)
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
-        """Before a change. If the key has expired, that is told first."""
+        """Notes that a change has found the key absent. If the key's record has expired, that expiry is published before the
+        change's events.
+        """
         self._finds_expiry(key, record, NEVER)
 
     def finds_present(self, key: bytes, record: bytes, wall_ms: int) -> None:
-        """The same for its fields."""
+        """Notes that a change has found the key present. If fields of its hash have expired, that expiry is published before
+        the change's events.
+        """
         if expiring_hash(record) is not None:
             self._finds_expiry(key, record, wall_ms)
 
@@ -78,7 +87,9 @@ class Announcement(Sink):
         self.events += [(key, event) for event in events]
 
     def leaves(self, key: bytes, after: Look | None, wall_ms: int) -> None:
-        """Behind the events of a change. A value that is set with an expiry in the past expires at once."""
+        """Adds the event `expired` if a change has left the key with an expiry in the past. Call it after adding the change's
+        own events.
+        """
         if after is not None and 0 < after.expiry_ms <= wall_ms and (expiries := self._publisher.expiries):
             expiries.known.add(self.bucket.row_key(key), after.expiry_ms)
             self.expiries[key] = KeyEvent(self._publisher.primaries(self.bucket.slot_of(key)), after.expiry_ms)
@@ -123,7 +134,9 @@ class Announcement(Sink):
 
 
 class KeyEvents(NodeProtocol):
-    """Those of one node."""
+    """Queues the key events of the changes that this node coordinates, and publishes them in order once the changes are
+    acknowledged.
+    """
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
         super().__init__(shared)
@@ -179,13 +192,17 @@ class KeyEvents(NodeProtocol):
         return self.expiries.go_on() if self.expiries and self._topology.formed and not self._is_leaving else inf
 
     def note_away(self, member: NodeId) -> None:
-        """It was paused, or its link has broken. So its copies may be old."""
+        """Notes that a member was paused, or that its link has broken. Its copies may be old, so other owners confirm and
+        publish its expiries, too.
+        """
         if self.expiries is not None:
             self.expiries.away_ms[member] = self._now.wall_ms
             self._expiry_timer.wake()
 
     def leave(self) -> None:
-        """A clean stop begins, so the other owners publish the expiries."""
+        """Stops publishing the expiries that this node finds, because a clean stop begins. The other owners publish them
+        instead.
+        """
         self._is_leaving = True
 
     # -- the queue
@@ -210,7 +227,9 @@ class KeyEvents(NodeProtocol):
         self._note_due()
 
     def tell(self, bucket: Bucket, key: bytes, event: Event) -> None:
-        """An event that needs no acknowledgement."""
+        """Queues an event that needs no acknowledgement, such as an eviction, for publishing. It does nothing if the bucket
+        has no key events.
+        """
         if not bucket.has_events:
             return
         announcement = Announcement(self, bucket, NULL_SINK)
@@ -224,6 +243,9 @@ class KeyEvents(NodeProtocol):
             self._send_ready()
 
     def _send_ready(self) -> None:
+        """Publishes the acknowledged announcements in the queue, except those that share a key with an earlier announcement
+        that still waits.
+        """
         held_up: set[tuple[int, bytes]] = set()  # keys, with the numbers of their buckets
         moves: dict[bytes, Announcement] = {}  # that wait, by key
         for announcement in list(self._queue):
@@ -270,14 +292,17 @@ class KeyEvents(NodeProtocol):
             yield b"__keyevent@%b__:%b" % (label, name), key
 
     def is_heard(self, bucket: Bucket, key: bytes, events: Iterable[Event]) -> bool:
-        """Whether a subscriber is known who would get one of these events."""
+        """Returns whether this node knows of a subscriber that would get one of these events of the key."""
         label = bucket.label.encode()
         names = (name for letter, name in events if letter in self.letters)
         return any(self._receivers(channel) for name in names for channel, _ in self._messages(label, key, name))
 
     def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
-        """The node to which clients in cluster mode send this slot, in each data centre (server/connection/cluster_map.py).
-        `absent`: members that count as down."""
+        """Returns, for each data centre, the owner to which clients in cluster mode send this slot
+        (server/connection/cluster_map.py).
+
+        Owners that are down or among `absent` are chosen last.
+        """
         members = self._topology.members
         is_up = self._peers.is_up
         owners = [members[owner] for owner in self._topology.serving[slot] if owner in members]
@@ -291,7 +316,11 @@ class KeyEvents(NodeProtocol):
             self.expiries.note_all(expired, done_ms)
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
-        """A node that has come back since the expiry had no subscribers then, so it is not the primary for it."""
+        """Queues the events of an expiry for publishing. `is_late` says that the expiry was kept for a while first.
+
+        A node that has come back since the expiry had no subscribers then, so it does not count as the primary for these
+        events.
+        """
         key = key_of(expiry.row_key)
         away_ms = self.expiries.away_ms if self.expiries else {}
         absent = [member for member, at_ms in away_ms.items() if at_ms > expiry.ends_ms]

@@ -58,7 +58,9 @@ class _AnnouncedOperation(Step, kw_only=True):
 
 
 class EventRoutes(NodeProtocol):
-    """Sets the node's `routes`."""
+    """Chooses the functions in the node's `routes`. While key events are on, they send each change to the first live owner of
+    its key.
+    """
 
     def __init__(
         self,
@@ -96,8 +98,11 @@ class EventRoutes(NodeProtocol):
     # -- at the node of the client
 
     def _is_for_another(self, key: bytes, bucket: Bucket, is_wide: bool = False) -> bool:
-        """Whether forwarding chooses an owner that comes before this node.
-        `is_wide`: the step may use any key of the group."""
+        """Returns whether a change of the key should be forwarded, because another node is its first live owner.
+
+        `is_wide` says that the step may use any key of the group. A change stays here if it would overtake an earlier change,
+        or if the bucket's events are ending and nothing of the key is being forwarded.
+        """
         if bucket in self._audience.ending:
             is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
             if not is_busy(key, bucket):
@@ -133,7 +138,12 @@ class EventRoutes(NodeProtocol):
             self._forwarding.send(forwarded, slot, sink, index)
 
     def _is_unheard(self, key: bytes, write: Write, bucket: Bucket) -> bool:
-        """Whether this node is an owner, and the write has no event with a subscriber. One that replaces an expired value has."""
+        """Returns whether this node may coordinate a write itself, because it is an owner, and no subscriber would get the
+        write's events.
+
+        A write that replaces an expired value, or a record that is not in memory, counts as heard. So does any write in a
+        grouped bucket.
+        """
         slot = bucket.slot_of(key)
         if bucket.grouped or self._peers.me not in self._topology.serving[slot]:
             return False
@@ -158,14 +168,22 @@ class EventRoutes(NodeProtocol):
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """This node has taken the place of the first owner, and operations that it has forwarded may still be under way. In a
-        grouped bucket, the connection holds its later commands back (R19)."""
+        """Holds an operation back if this node has replaced a first owner that is down, and operations that it forwarded for
+        the key are still under way.
+
+        Returns whether it has done so, in which case `again` is called later. In a grouped bucket, the connection holds its
+        later commands back instead (R19).
+        """
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
         return has_taken_over and not bucket.grouped and self._order.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
-        """B1: the row key of a record for which a change from before the events may wait; b"" if there is none."""
+        """Returns the row key of a record in the key's group that has been loading since before events were switched on, or
+        b"" if there is none.
+
+        An earlier change may be waiting for that record, and must not be overtaken (B1).
+        """
         if not self._loader.has_pending(last := self._audience.last_load):
             return b""
         row_keys = (each for each in self._loader.rows(last) if each.startswith(bucket.prefix))
@@ -226,7 +244,11 @@ class EventRoutes(NodeProtocol):
 
 
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
-    """Steps of commands have a field for it (server/commands/key_events.py)."""
+    """Returns a step that does the same as `step`, and also records its key events in `announcement`.
+
+    A step of commands has a field for that (server/commands/key_events.py). An operation without events is returned
+    unchanged.
+    """
     if step.name == COMMANDS:
         return structs.replace(step, announcement=announcement)
     if isinstance(step, StepWithReceipt):

@@ -13,21 +13,25 @@ def letters_in(setting: str) -> frozenset[str]:
 
 
 def normalized(text: str) -> str | None:
-    """The setting as Redis shows it; None if it has an unknown letter."""
+    """Returns a value of `notify-keyspace-events` in the form in which Redis shows it, or None if it has an unknown letter."""
     letters = letters_in(text)
     setting = "".join([each for each in _IN_ALL + _OTHERS if each in letters])
     return setting.replace(_IN_ALL, _ALL) if len(setting) == len(letters) else None
 
 
 def published_by(document: Document | None) -> frozenset[str]:
-    """The letters in force; none if they select no event or no channel."""
+    """Returns the letters of `notify-keyspace-events` in the topology document. The set is empty if they select no event or
+    no channel.
+    """
     letters = letters_in(document.key_events if document else "")
     channels = {BY_KEY, BY_EVENT}
     return letters if letters & channels and letters - channels else frozenset()
 
 
 def with_key_events(document: Document, setting: str) -> Document | None:
-    """The next document; None if this one has the setting."""
+    """Returns the next topology document, with this value of `notify-keyspace-events`, or None if the document already has
+    that value.
+    """
     if document.key_events == setting:
         return None
     return document.successor(key_events=setting)

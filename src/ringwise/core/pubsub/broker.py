@@ -38,13 +38,17 @@ class Subscriber(Protocol):
     def on_cluster_port(self) -> bool: ...
 
     def push(self, message: bytes) -> None:
-        """Takes an encoded message. Changes no subscription before it returns."""
+        """Sends an encoded message to the subscriber's client. It must not change any subscription before it returns."""
 
     def hears_events_of(self, label: str) -> bool:
-        """Whether it may get the key events of this bucket (P5)."""
+        """Returns whether the subscriber's user may get the key events of the bucket with this label (P5)."""
 
 
 class Broker:
+    """Delivers published messages to this node's subscribers, and exchanges messages and subscriptions with each peer through
+    a feed.
+    """
+
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, config: NodeConfig, started_ms: int) -> None:
         self.subscriptions = Subscriptions()
         self.due: dict[Feed, None] = {}  # feeds that may have something to send at the end of this turn
@@ -55,14 +59,16 @@ class Broker:
         self._is_held = False  # it confirms and sends nothing for a moment (core/events/audience.py)
         self._run = started_ms or 1
         self._subscribers: dict[bytes, dict[Subscriber, float]] = {}  # by topic, each with the time since when
-        self._own: dict[bytes, int] = {}  # their numbers
-        self._version = 0  # counts the changes of these
+        self._own: dict[bytes, int] = {}  # the number of this node's subscribers, by topic
+        self._version = 0  # counts the changes of this node's subscriptions
         self._feeds: dict[NodeId, Feed] = {}
         self._unknown: dict[Feed, None] = {}  # The first has been unknown for longest, so its queue reaches furthest.
         self._congested: dict[Feed, None] = {}
         self._epoch = 0  # of the document whose members have feeds
-        self._confirmations: deque[tuple[int, Callable[[None], None]]] = deque()  # by version
-        self._publishers: list[Callable[[None], None]] = []  # that wait for congested feeds
+        self._confirmations: deque[tuple[int, Callable[[None], None]]] = (
+            deque()
+        )  # each waits for a version of the subscriptions
+        self._publishers: list[Callable[[None], None]] = []  # the publishers that wait for congested feeds
         self._deliveries: list[tuple[dict[Feed, int], Callable[[], None]]] = []  # wait for so many messages of feeds
         self._expiries = DeliveredExpiries()
         self._timer = peers.timers.add(self._check_feeds)
@@ -74,19 +80,23 @@ class Broker:
         self._announce(topic)
 
     def unsubscribe(self, subscriber: Subscriber, topic: bytes) -> None:
-        """Of a topic that it has subscribed to."""
+        """Removes a subscriber from a topic to which it has subscribed, and tells the peers the new count."""
         del self._subscribers[topic][subscriber]
         self._announce(topic)
 
     def has_subscribers(self, topic: bytes) -> bool:
-        """On this node."""
+        """Returns whether the topic has subscribers on this node."""
         return topic in self._subscribers
 
     def may_hear(self, label: str) -> bool:
-        """Whether a subscriber on any node may want the key events of this bucket."""
+        """Returns whether a subscriber on any node may want the key events of the bucket with this label.
+
+        It also returns True while the subscriptions of some peer are unknown.
+        """
         return bool(self._unknown) or self.subscriptions.may_hear(label)
 
     def _announce(self, topic: bytes) -> None:
+        """Records the present number of this node's subscribers of a topic, and queues that change for all peers."""
         count = self._own[topic] = len(self._subscribers[topic])
         if not count:
             del self._own[topic], self._subscribers[topic]
@@ -99,7 +109,9 @@ class Broker:
             self._peers.turn.asked |= turn_end.MESSAGES
 
     def confirm(self, done: Callable[[None], None]) -> None:
-        """Calls `done`, now or later, when the other nodes know this node's subscriptions as they are now."""
+        """Calls `done`, now or later, when all peers have acknowledged this node's present subscriptions. Dead and silent
+        peers are not awaited.
+        """
         if self._confirmations or not self._is_acknowledged(self._version):
             self._confirmations.append((self._version, done))
         else:
@@ -114,7 +126,7 @@ class Broker:
     # -- publishers
 
     def publish(self, channel: bytes, message: bytes, sharded: bool = False, event: KeyEvent | None = None) -> int:
-        """Sends a message to its subscribers on all nodes. Returns how many are known."""
+        """Sends a message to its subscribers on all nodes, and returns the number of subscribers that this node knows of."""
         if self._epoch != self._topology.epoch:
             self.meet_members()
         counts = self.subscriptions.counts
@@ -141,8 +153,11 @@ class Broker:
         return receivers
 
     def after_delivery(self, channels: Iterable[Channel], done: Callable[[], None]) -> None:
-        """Calls `done`, now or later, when the subscribers have got this node's messages so far, but for those on nodes that
-        are dead or silent."""
+        """Calls `done`, now or later, when the nodes with subscribers of these channels have got all messages that this node
+        has published so far.
+
+        Dead and silent nodes are not awaited.
+        """
         counts = self.subscriptions.counts
         matching = self.subscriptions.matching
         nodes = {node for channel in channels for topic in matching(*channel) for node in counts[topic]}
@@ -165,18 +180,18 @@ class Broker:
         )
 
     def receivers(self, channel: bytes, sharded: bool = False) -> int:
-        """What `publish` would return."""
+        """Returns how many known subscribers, on all nodes that are not dead, would get a message to this channel."""
         counts = self.subscriptions.counts
         return sum(self.total(counts[topic]) for topic in self.subscriptions.matching(channel, sharded))
 
     def total(self, counts: Mapping[NodeId, int]) -> int:
-        """The subscribers on all nodes that are not dead."""
+        """Returns the sum of the subscriber counts of all nodes that are not dead."""
         dead = self._peers.dead
         return sum(count for node, count in counts.items() if node not in dead) if dead else sum(counts.values())
 
     @property
     def is_congested(self) -> bool:
-        """Whether a peer takes messages more slowly than they are published."""
+        """Returns whether some peer takes messages more slowly than they are published."""
         return bool(self._congested)
 
     def after_congestion(self, done: Callable[[None], None]) -> None:
@@ -184,7 +199,9 @@ class Broker:
 
     @property
     def dropped(self) -> int:
-        """Messages that were given up for a member that could not be reached, whether it had subscribers or not."""
+        """Returns how many messages were given up because a member could not be reached, whether that member had subscribers
+        or not.
+        """
         return sum(feed.dropped for feed in self._feeds.values())
 
     def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
@@ -205,8 +222,11 @@ class Broker:
     def deliver(
         self, topic: bytes, channel: bytes, message: bytes, published_ms: float = inf, on_all_ports: bool = True
     ) -> None:
-        """Hands a message to this node's subscribers of a topic, but not to those that came after `published_ms`.
-        `on_all_ports`: also to those on the cluster port."""
+        """Pushes a message to this node's subscribers of a topic, except those that subscribed after `published_ms`.
+
+        Subscribers on the cluster port get it only if `on_all_ports` is true. A key event goes only to users who may see its
+        bucket.
+        """
         parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
         encoded: dict[int, bytes] = {}
         label = bucket_of_events(channel)
@@ -221,7 +241,11 @@ class Broker:
     # -- peers
 
     def receive(self, link: Link, frame: FeedFrame) -> None:
-        """The sender may be a member that this node has not heard of yet."""
+        """Handles a peer's frame: applies its changes of subscriptions, delivers its messages, and answers the clients that
+        have waited for it.
+
+        The sender may be a member that this node has not heard of yet. Frames of former members are ignored.
+        """
         if link.peer not in self._topology.former:
             self.meet_members()
             feed = self._feed(link.peer)
@@ -235,12 +259,15 @@ class Broker:
         self._deliver_all(filter(self.has_subscribers, topics), message, waited_ms)
 
     def paused(self) -> None:
-        """This node has not run for a while."""
+        """Asks all peers for their subscriptions again, and restarts their timeouts, because this node has not run for a
+        while.
+        """
         for feed in self._feeds.values():
             feed.resume()
         self._note(self._feeds.values())
 
     def hold(self, is_held: bool) -> None:
+        """Stops all sending and confirming while `is_held` is true, and resumes it afterwards (core/events/audience.py)."""
         if self._is_held and not is_held:
             self._peers.turn.asked |= turn_end.MESSAGES
             self._is_held = False
@@ -285,7 +312,9 @@ class Broker:
             self._timer.wake()
 
     def _note(self, feeds: Iterable[Feed]) -> None:
-        """Something has happened to these feeds."""
+        """Schedules the feeds for sending at the end of the turn, and updates the list of peers whose subscriptions are
+        unknown.
+        """
         for feed in feeds:
             self.due[feed] = None
             self._peers.turn.asked |= turn_end.MESSAGES
@@ -297,7 +326,9 @@ class Broker:
                 self.subscriptions.on_listener()
 
     def _release(self) -> None:
-        """Answers the clients that need not wait any longer."""
+        """Resumes the clients whose wait has ended: for the confirmation of a subscription, for a delivery, or for the end of
+        congestion.
+        """
         while self._confirmations and self._is_acknowledged(self._confirmations[0][0]):
             self._confirmations.popleft()[1](None)
         if self._deliveries:
@@ -327,7 +358,7 @@ class Broker:
         return self._feeds[peer]
 
     def meet_members(self) -> None:
-        """Gives each one a feed."""
+        """Creates a feed for each new member of the topology, and removes the feeds and subscriptions of former members."""
         topology = self._topology
         if self._epoch == topology.epoch:
             return

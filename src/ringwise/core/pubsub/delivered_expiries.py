@@ -10,13 +10,16 @@ REMEMBERED_MS = 45_000  # longer than an owner keeps an expiry, tries to confirm
 
 
 class DeliveredExpiries:
-    """They are grouped by their second, so that they are forgotten in small parts."""
+    """Remembers the `expired` events that this node has delivered lately, so that it can drop repetitions.
+
+    The events are grouped by the second of their expiry, so that they are forgotten in small portions.
+    """
 
     def __init__(self) -> None:
         self._seconds: dict[int, tuple[float, set[int]]] = {}  # the time of the last use, and hashes; in that order
 
     def add(self, channel: bytes, payload: bytes, expiry_ms: int, now_ms: float) -> bool:
-        """Returns whether it is the first time."""
+        """Remembers an `expired` event, and returns whether it is new."""
         _, hashes = self._seconds.pop(expiry_ms // 1000, (now_ms, set[int]()))
         self._seconds[expiry_ms // 1000] = now_ms, hashes
         digest = xxh3_64_intdigest(payload, xxh3_64_intdigest(channel, expiry_ms))
@@ -25,7 +28,9 @@ class DeliveredExpiries:
         return is_first
 
     def forget_old(self, now_ms: float) -> float:
-        """Returns when the next second is old."""
+        """Forgets the least recently used group of events, if it has been unused for REMEMBERED_MS. Returns when to call this
+        again.
+        """
         for second, (used_ms, _) in self._seconds.items():
             if used_ms + REMEMBERED_MS < now_ms:
                 del self._seconds[second]

@@ -43,13 +43,17 @@ class _Sent(NamedTuple):
 
 
 class Feed:
-    """`run` tells this run of the node from others. `own` has the numbers of its subscribers, by topic."""
+    """Exchanges subscriptions and published messages with one peer, in order and at most once.
+
+    `run` distinguishes this run of the node from earlier ones. `own` has the number of this node's subscribers for each
+    topic.
+    """
 
     def __init__(
         self, peer: NodeId, run: int, now: TurnClock, subscriptions: Subscriptions, own: Mapping[bytes, int]
     ) -> None:
         self.peer = peer
-        self.link: Link | None = None  # that brought the last frame
+        self.link: Link | None = None  # the link that brought the last frame
         self.was_up = True
         self.epoch = 0  # This node has a feed for each member of the document with this epoch.
         self.is_silent = False  # it has acknowledged nothing for a request timeout, so nobody waits for it
@@ -67,13 +71,14 @@ class Feed:
         self._begin(1)
 
     def _begin(self, session: int) -> None:
+        """Starts a new session: forgets the peer's subscriptions, and gives up the unacknowledged batches."""
         if self._peer_run:
             self._subscriptions.forget(self.peer)
         self.dropped += sum(len(each.batch.messages) for each in self._unacknowledged)
         self._unacknowledged.clear()
         self._session = session
         self._peer_run = 0
-        self.version = -1  # of this node's subscriptions that the peer has acknowledged
+        self.version = -1  # the version of this node's subscriptions that the peer has acknowledged
         self._changes: dict[bytes, int] = {}
         self._numbered = self._sent = self._received = self._unacknowledged_bytes = 0
         # A question asks for all changes so far. The start of a session is the first one.
@@ -86,8 +91,10 @@ class Feed:
 
     @property
     def is_known(self) -> bool:
-        """Whether this node has all subscriptions that the peer has confirmed to its clients, and a feed for each member
-        that the peer knew when it answered."""
+        """Returns whether this node knows all subscriptions that the peer has confirmed to its clients.
+
+        This node must also have a feed for each member that the peer knew when it answered.
+        """
         return self._answered == self._asked and self.epoch >= self._answer_epoch
 
     @property
@@ -96,7 +103,7 @@ class Feed:
 
     @property
     def settled(self) -> int:
-        """How many of the first messages the peer has delivered, or will never get."""
+        """Returns how many messages, counted from the feed's first, the peer has delivered or will never get."""
         return self._unacknowledged[0].start if self._unacknowledged else self.added - len(self._queue)
 
     def change(self, topic: bytes, count: int) -> None:
@@ -112,24 +119,29 @@ class Feed:
             self.dropped += 1
 
     def copy_queue(self, other: Feed) -> None:
-        """Gives a new feed the messages that wait in another one."""
+        """Fills the queue of this new feed with the messages that wait in another feed."""
         self._queue, self._queued_bytes, self.added = other._queue.copy(), other._queued_bytes, len(other._queue)
 
     def doubt(self) -> None:
-        """The peer may have confirmed subscriptions without this node. Messages wait until it has told them."""
+        """Asks the peer for its latest subscriptions, because it may have confirmed some without this node.
+
+        Queued messages wait until the peer has answered.
+        """
         self._resend_ms = self._now.now_ms
         if self._peer_run:
             self._asked += 1
             self._has_news = True
 
     def resume(self) -> None:
-        """This node was paused, so the silence was its own."""
+        """Restarts the peer's timeout, and asks for its latest subscriptions, after this node was paused. The silence was not
+        the peer's fault.
+        """
         if self._waits_since_ms < inf and not self.is_silent:
             self._waits_since_ms = self._now.now_ms
         self.doubt()
 
     def due_ms(self, timeout_ms: float) -> float:
-        """When `handle_timer` has something to do."""
+        """Returns when `handle_timer` next has something to do, or infinity."""
         since_ms = self._waits_since_ms
         due_ms = self._queue[0].at_ms + KEPT_MS if self._queue else inf
         if since_ms < inf:
@@ -139,7 +151,11 @@ class Feed:
         return min(due_ms, self._now.now_ms + RESEND_MS) if self._owes_frame else due_ms
 
     def handle_timer(self, timeout_ms: float) -> bool:
-        """Returns whether something is to be sent."""
+        """Drops messages that have waited too long, notes whether the peer is silent, and schedules unacknowledged batches
+        for resending.
+
+        After KEPT_MS of silence, it begins a new session. Returns whether the feed has something to send.
+        """
         now_ms = self._now.now_ms
         while self._queue and self._queue[0].at_ms < now_ms - KEPT_MS:
             self._take()
@@ -156,7 +172,10 @@ class Feed:
     # -- receiving
 
     def receive(self, frame: FeedFrame, deliver: Callable[[Published, float], None]) -> None:
-        """`deliver` gets each new message, and how long it has waited at the peer."""
+        """Handles a frame of the peer: takes its acknowledgement, and applies its batch if that is the next one in order.
+
+        `deliver` gets each new message, and the milliseconds for which it has waited at the peer.
+        """
         if not self._join(frame):
             return
         self._acknowledge(frame.received)
@@ -180,7 +199,10 @@ class Feed:
             deliver(message, frame.sent_ms - message.at_ms)
 
     def _join(self, frame: FeedFrame) -> bool:
-        """Agrees on a session. Returns whether the frame belongs to it."""
+        """Returns whether the frame belongs to the present session, after moving to the peer's session if that is greater.
+
+        If either node has restarted, it begins a new session, and returns False.
+        """
         if frame.session < self._session:
             self._owes_frame = True
             return False
@@ -217,7 +239,11 @@ class Feed:
     # -- sending
 
     def make_batches(self, version: int) -> None:
-        """As many as the window has room for. `version` is that of this node's subscriptions."""
+        """Packs the waiting changes of subscriptions and messages into numbered batches, as many as the window has room for.
+
+        `version` is the present version of this node's subscriptions. Messages for which the peer has no subscriber are left
+        out.
+        """
         room = WINDOW_BYTES - self._unacknowledged_bytes
         while room > 0 and (self._has_news or self._changes or (self._queue and self.is_known)):
             changes: dict[bytes, int] = {}
@@ -245,7 +271,10 @@ class Feed:
                 self._has_news = False
 
     def frames(self) -> Iterator[FeedFrame]:
-        """Those that are due. A silent peer gets one batch at a time, so that its link does not fill with copies."""
+        """Yields a frame for each batch that is due to be sent, or one empty frame if the peer only needs an acknowledgement.
+
+        A silent peer gets one batch at a time, so that its link does not fill with copies.
+        """
         end = min(1, len(self._unacknowledged)) if self.is_silent else len(self._unacknowledged)
         batches: list[FeedBatch | None] = [self._unacknowledged[at].batch for at in range(self._sent, end)]
         for batch in batches or ([None] if self._owes_frame else []):

@@ -21,7 +21,9 @@ Leave: TypeAlias = Callable[[Iterable[Channel]], None]  # a step has ended, and 
 
 
 class Exclude(Protocol):
-    """`Mutexes.enter` (core/leases/mutex.py)."""
+    """Acquires a cluster-wide mutex, and then calls `start` with a function that releases it. This is `Mutexes.enter`
+    (core/leases/mutex.py).
+    """
 
     def __call__(
         self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Callable[[], None]], None]
@@ -29,12 +31,15 @@ class Exclude(Protocol):
 
 
 def mutex_name(group: bytes) -> bytes:
-    """The name of a grouped bucket is empty, and is that of its lease."""
+    """Returns the name of the mutex that orders the messages of steps on a group of keys: the group's name as a hash tag.
+
+    The braces matter for a grouped bucket, whose group has an empty name, which is already the name of its lease.
+    """
     return b"{%b}" % group
 
 
 class PublishingOrder:
-    """The steps of this node's clients that publish, and wait for their mutex."""
+    """Queues the steps of this node's clients that publish messages, until this node has the mutex of their group of keys."""
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
         self._exclude = exclude
@@ -42,7 +47,10 @@ class PublishingOrder:
         self._waiting: dict[tuple[int, bytes, int], list[Callable[[Leave], None]]] = {}  # one for each connection
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
-        """Calls `start`, now or later, when no other node's step on the group of the key can publish."""
+        """Calls `start`, now or later, when no step of another node on the key's group can publish.
+
+        `start` gets a function that it must call with the channels to which it has published, once its step has ended.
+        """
         name = mutex_name(bucket.group_of(key))
         place = bucket.number, name, level.code
         if place in self._waiting:

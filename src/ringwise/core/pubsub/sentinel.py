@@ -32,6 +32,10 @@ CANDIDATES = 2  # that are probed besides the named node, so that its successor 
 
 
 class Sentinel:
+    """Chooses the nodes that this node names as master and replica to Sentinel clients, and tells subscribers when they
+    change.
+    """
+
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, broker: Broker, readiness: Readiness) -> None:
         self.switches = 0
         # For the subscribers at the sentinel port. It knows no members, so no message of the application gets there.
@@ -44,20 +48,27 @@ class Sentinel:
         self._is_in_use = False
         self._probe_ms = 0.0  # when the next probes are due
         self._missed: dict[NodeId, int] = {}  # by candidate: probes since its last answer
-        self._ready: dict[NodeId, bool] = {}  # that answer
-        self._named: Member | None = None  # the last one
-        self._replica: Member | None = None  # the last one
+        self._ready: dict[NodeId, bool] = {}  # by candidate: whether its last answer said that it is ready
+        self._named: Member | None = None  # the node that was last named as master
+        self._replica: Member | None = None  # the node that was last named as replica
         self._askers: list[Callable[[Member | None], None]] = []
         self._timer = peers.timers.add(self._go_on, broker.subscriptions.changed, self.events.subscriptions.changed)
 
     def ask(self, done: Callable[[Member | None], None]) -> None:
-        """Calls `done` with a node that is ready, or None. It waits only while no candidate has answered yet."""
+        """Calls `done` with the ready node that clients should use as their master, or with None if no node is ready.
+
+        The call waits only while no candidate is known to be ready, and some have not answered their first probe.
+        """
         self._askers.append(done)
         self._is_in_use = True
         self._timer.run()
 
     def replica_of(self, named: Member) -> Member:
-        """A ready node for the reads of clients. If it were the named one, a hang would cost them a second timeout."""
+        """Chooses and returns a ready node for the reads of clients, if possible another than the master `named`.
+
+        If it were the master, a hang would cost clients a second timeout. If the choice changes, subscribers are told that
+        the previous replica is down.
+        """
         members = self._topology.members
         before = self._replica
         ready = [peer for peer in self._alive() if self._ready.get(peer) and peer != named.id]
@@ -72,7 +83,7 @@ class Sentinel:
         return self._replica
 
     def others(self) -> list[Member]:
-        """The other members in this data centre, beginning with the one that has joined after this node."""
+        """Returns the other members in this data centre, beginning with the member that joined after this node."""
         members = [each for each in self._topology.members.values() if each.dc == self._topology.datacenter]
         at = next((at for at, each in enumerate(members) if each.id == self._peers.me), None)
         return [] if at is None else members[at + 1 :] + members[:at]
@@ -112,6 +123,9 @@ class Sentinel:
         ]
 
     def _choose(self) -> None:
+        """Chooses the node to name as master, announces a change, and answers the waiting clients. It keeps the previous
+        choice while that node is ready.
+        """
         members = self._topology.members
         alive = self._alive()
         before = self._named
@@ -133,14 +147,17 @@ class Sentinel:
             done(chosen)
 
     def _announce(self, before: Member, after: Member) -> None:
-        """Both events of a failover: most clients wait for the switch, but node-redis hears only the first."""
+        """Publishes `+sdown` for the old master and `+switch-master` for the new one.
+
+        Most clients wait for the switch, but node-redis hears only `+sdown`.
+        """
         self.switches += 1
         for name in SERVICE_NAMES:
             self._publish(DOWN_CHANNEL, b"master %b %b" % (name, _address(before)))
             self._publish(SWITCH_CHANNEL, b"%b %b %b" % (name, _address(before), _address(after)))
 
     def _publish(self, channel: bytes, message: bytes) -> None:
-        """Only to this node's subscribers: each node has a choice of its own."""
+        """Delivers a Sentinel event to this node's subscribers only, because each node makes its own choice."""
         for broker in (self._broker, self.events):
             for topic in broker.subscriptions.matching(channel, False):
                 broker.deliver(topic, channel, message)

@@ -19,14 +19,17 @@ _EVENT_CHANNELS = b"__keyspace@", b"__keyevent@"  # the label of a bucket and `_
 
 
 def bucket_of_events(channel: bytes) -> str | None:
-    """The label of the bucket whose key events go to this channel; None for any other channel."""
+    """Returns the label of the bucket whose key events go to this channel, or None if it is no channel of key events."""
     if not channel.startswith(_EVENT_CHANNELS):
         return None
     return channel.partition(b"@")[2].partition(b"__:")[0].decode("latin-1")
 
 
 def _start_of_events(topic: bytes) -> bytes | None:
-    """How the channels of the key events begin that a topic may match, up to their bucket; None if it matches none."""
+    """Returns the literal prefix of the key-event channels that a topic may match, cut behind the bucket's label.
+
+    Returns None if the topic cannot match any key event.
+    """
     is_pattern = topic.startswith(PATTERN)
     start = re.split(rb"[*?[\\]", topic[1:], maxsplit=1)[0] if is_pattern else topic[1:]
     if start.startswith(_EVENT_CHANNELS) or (is_pattern and any(each.startswith(start) for each in _EVENT_CHANNELS)):
@@ -35,6 +38,8 @@ def _start_of_events(topic: bytes) -> bytes | None:
 
 
 class Subscriptions:
+    """Knows how many subscribers each node has for each topic."""
+
     def __init__(self) -> None:
         self.counts: dict[bytes, dict[NodeId, int]] = {}  # by topic; no count is 0
         self._patterns: dict[bytes, Matches] = {}
@@ -43,7 +48,7 @@ class Subscriptions:
         self.changed = Signal()
 
     def may_hear(self, label: str) -> bool:
-        """Whether a topic may match a key event of this bucket."""
+        """Returns whether any known subscription may match a key event of the bucket with this label."""
         channels = [b"%b%b__:" % (each, label.encode()) for each in _EVENT_CHANNELS] if self._listeners else []
         return any(channel[:end] in self._listeners for channel in channels for end in range(len(channel) + 1))
 
@@ -75,7 +80,10 @@ class Subscriptions:
             self.set(topic, node, 0)
 
     def matching(self, channel: bytes, sharded: bool) -> list[bytes]:
-        """The topics whose subscribers get a message to this channel. Patterns match no shard channel."""
+        """Returns the topics whose subscribers get a message to this channel: the channel itself, and matching patterns.
+
+        Patterns never match a shard channel.
+        """
         topic = (SHARD_CHANNEL if sharded else CHANNEL) + channel
         topics = [topic] if topic in self.counts else []
         if self._patterns and not sharded:
@@ -83,5 +91,7 @@ class Subscriptions:
         return topics
 
     def of_kind(self, kind: bytes) -> Iterator[tuple[bytes, Mapping[NodeId, int]]]:
-        """The names of all topics of a kind, each with its counts."""
+        """Returns the name of each subscribed channel, pattern or shard channel, as `kind` chooses, with its number of
+        subscribers on each node.
+        """
         return ((topic[1:], nodes) for topic, nodes in self.counts.items() if topic.startswith(kind))

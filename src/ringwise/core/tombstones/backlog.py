@@ -36,11 +36,14 @@ class DeadBacklog(NodeProtocol):
 
     @property
     def present(self) -> Waiting | None:
-        """Returns None unless a member is away."""
+        """Returns the latest count of the dead records that wait for an absent member, or None if no member is away, or no
+        count is finished yet.
+        """
         return self._counts[-1][1] if self._counts else None
 
     @property
     def per_minute(self) -> Waiting:
+        """Returns by how many records and bytes the backlog has lately grown per minute."""
         if len(self._counts) < 2:
             return Waiting()
         (first_ms, first) = self._counts[0]
@@ -48,7 +51,11 @@ class DeadBacklog(NodeProtocol):
         return Waiting(*(round((b - a) * 60_000 / (last_ms - first_ms)) for a, b in zip(first, last, strict=True)))
 
     def _count(self) -> float:
-        """Counts one bucket in each run."""
+        """Adds one more bucket to the count of waiting dead records, and publishes the sum after the last bucket. Returns
+        when to run next.
+
+        While all members are up, it only clears the counts.
+        """
         now_ms = self._now.now_ms
         store = self._store
         if not self._topology.formed or all(map(self._peers.is_up, self._topology.members)):

@@ -27,7 +27,7 @@ from ringwise.core.tombstones.round import Round, RoundFailed
 from ringwise.core.tombstones.search import CALM_MS, DeadRecordSearch
 from ringwise.core.transfer.purges import Purges
 
-ROUND_WAIT_MS = 1_000.0  # for more records, after the first
+ROUND_WAIT_MS = 1_000.0  # A round waits so long for more records after the first is found.
 PAUSE_MS = 2_000.0  # after a round that failed
 
 
@@ -55,8 +55,8 @@ class TombstoneCollector(NodeProtocol):
         self._search = DeadRecordSearch(shared, local, fields, purges, reclaimer, self._pace, self._set_timer)
         self.backlog = DeadBacklog(shared, self._search.live_slots)
         self._round: Round | None = None
-        self._was_sending = False  # the round, in the last step
-        self._not_before_ms = 0.0  # for the next round
+        self._was_sending = False  # whether the round was sending frames in the last step
+        self._not_before_ms = 0.0  # the earliest start of the next round
         # A round waits for quiescence itself. It has only the digests of records.
         self._job = shared.jobs.plan(self._step, holds_records=never)
 
@@ -69,12 +69,16 @@ class TombstoneCollector(NodeProtocol):
 
     @property
     def behind_ms(self) -> int:
-        """Returns for how long the next entry of the index has been due."""
+        """Returns for how many milliseconds the next entry of the expiry index has been due, which is how far the collection
+        lags.
+        """
         return self._search.behind_ms
 
     @property
     def waiting(self) -> int:
-        """Returns about how many dead records wait for this node: those that it has found, or its share of all its tombstones."""
+        """Returns about how many dead records this node has yet to collect: those that it has found, or its share of all its
+        tombstones.
+        """
         search = self._search
         if (held_up := self.backlog.present) is not None:
             return max(held_up.records, search.postponed)
@@ -95,7 +99,11 @@ class TombstoneCollector(NodeProtocol):
     # -- steps
 
     def _step(self) -> float:
-        """Lets the search and the round each do a portion of their work. It is the plan of the job."""
+        """Lets the search for dead records and the present round each do a portion of their work, and begins a round if one
+        is due.
+
+        Returns when the collector's job has to run next.
+        """
         topology = self._topology
         search = self._search
         if not topology.formed or self._peers.me in topology.former or not self._config.collect_after_ms:
@@ -134,6 +142,9 @@ class TombstoneCollector(NodeProtocol):
     # -- a round
 
     def _begin_round(self) -> None:
+        """Starts a round with the dead records found so far. If a member is away, or this node cannot drop records now, it
+        postpones them instead.
+        """
         search = self._search
         store = self._store
         away = self._search.away

@@ -40,11 +40,11 @@ class _Outcome(Sink):
 
 
 class ExpiredFields(NodeProtocol):
-    """Of the slots of which this node is the first owner."""
+    """Removes the expired fields of living hashes, in the slots of which this node is the first owner."""
 
     def __init__(self, shared: SharedState, updates: Updates) -> None:
         super().__init__(shared)
-        self.row_keys: set[bytes] = set()  # that wait, or are under way
+        self.row_keys: set[bytes] = set()  # the hashes that wait, or whose update is under way
         self._updates = updates
         self._new: deque[bytes] = deque()
         self._unfinished: deque[bytes] = deque()  # each of their updates is a long one, so one begins at a time
@@ -54,11 +54,13 @@ class ExpiredFields(NodeProtocol):
         return len(self.row_keys) >= WAITING_MAX
 
     def add(self, row_key: bytes) -> None:
+        """Queues a hash for the removal of its expired fields, unless it is queued already, or one of its owners is down."""
         if row_key not in self.row_keys and all(map(self._peers.is_up, self._topology.serving[slot_of_row(row_key)])):
             self.row_keys.add(row_key)
             self._new.append(row_key)
 
     def begin_some(self) -> None:
+        """Starts updates for queued hashes, until UNDER_WAY_MAX are under way."""
         for queue in (self._unfinished, *[self._new] * UNDER_WAY_MAX):
             if queue and len(self.row_keys) - len(self._new) - len(self._unfinished) < UNDER_WAY_MAX:
                 self._begin(queue.popleft())
@@ -72,6 +74,7 @@ class ExpiredFields(NodeProtocol):
             self._updates.run(key_of(row_key), step, ALL, _Outcome(self, row_key), 0, bucket)
 
     def end(self, row_key: bytes, has_more: bool) -> None:
+        """Notes that the update of a hash has ended. If the hash has more expired fields, it is queued again."""
         if has_more:
             self._unfinished.append(row_key)
         else:

@@ -42,12 +42,18 @@ class LastContacts(NodeProtocol):
         self._timer = self._timers.add(self._break_hung_links)
 
     def note_incoming(self, link: Link) -> None:
-        """A member that gossip calls dead may dial again, and then hang."""
+        """Remembers a link that a peer has opened. If gossip calls that peer dead, it sets the timer that breaks hung links.
+
+        Such a member may dial again, and then hang.
+        """
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
             self._timer.after(self._timeout_ms)
 
     def _break_hung_links(self) -> float:
+        """Aborts the links of each member that has been dead and silent for HUNG_TIMEOUTS request timeouts. Returns when to
+        check again.
+        """
         peers = self._peers
         now_ms = self._now.now_ms
         due_ms = inf
@@ -66,12 +72,17 @@ class LastContacts(NodeProtocol):
         return [link for link in links if link is not None and link.connected()]
 
     def note(self) -> None:
-        """Dates the frames since the last call to the present. A later date is safe, and only keeps more values."""
+        """Records the present clock and next actor as the last contact with each peer to which a frame was sent since the
+        last call.
+
+        A date that is too late is safe, because it only keeps more expired values.
+        """
         if sent_to := self._peers.sent_to:
             self._by_peer.update(dict.fromkeys(sent_to, Contact(self._clock.last, self._dots.next_actor)))
             sent_to.clear()
 
     def with_any(self, peers: Iterable[NodeId]) -> Contact:
+        """Returns this node's latest contact with any of the peers."""
         self.note()
         run = self._dots.prefix
         contacts = [self._by_peer.get(peer, self._at_start) for peer in peers]
@@ -80,17 +91,24 @@ class LastContacts(NodeProtocol):
 
 
 class Outage:
-    """Combines the last contacts of all members that are up with those that are away."""
+    """Tells which writes the absent members cannot know, from the last contacts that all members that are up have had with
+    them.
+    """
 
     def __init__(self, contacts: Collection[Contact]) -> None:
         self._stamp = max(each.stamp for each in contacts)
         self._first_actors = {each.next_actor[_RUN]: each.next_actor for each in contacts}
 
     def hides(self, run: bytes, stamp: int) -> bool:
-        """Returns whether the absent members cannot know what this run of a node has made with this stamp."""
+        """Returns whether the absent members cannot know a write with this stamp. `run` is the id and the incarnation of the
+        node that made it.
+        """
         return stamp > self._stamp and run in self._first_actors
 
     def hides_key(self, dead: DeadState) -> bool:
+        """Returns whether the absent members cannot have heard of the key at all, because all its actors and versions are
+        later than the last contacts.
+        """
         actors = {actor for actor, _ in (*dead.state.vector, *dead.state.cloud)} - {LINEARIZABLE_ACTOR}
         return all(
             self.hides(each[_RUN], dead.first_stamp) and each >= self._first_actors[each[_RUN]] for each in actors

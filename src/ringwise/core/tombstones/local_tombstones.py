@@ -53,9 +53,9 @@ from ringwise.core.peers.messages import (
 from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
-MEMBERS_AT_ONCE = 64  # of collections in pages, in one turn
+MEMBERS_AT_ONCE = 64  # So many members of collections with pages are handled in one turn.
 PARTS_MAX = 4  # of a frame. Frames grow with the load of the clients, and so must the work of a turn
-QUESTIONS_MAX = 1_000  # that wait for the disk, with a few hundred records each
+QUESTIONS_MAX = 1_000  # So many checks may wait for the disk, with a few hundred records each.
 
 
 # Row key and digest of a record without a visible value, and None; or of the rest of a removed member in a collection that is
@@ -65,7 +65,7 @@ DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
 
 @dataclass(eq=False, slots=True)
 class Lookup:
-    """Dead records that are looked up on this node."""
+    """Collects which of some dead records this node has in the same form, and which it does not have at all."""
 
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
@@ -73,10 +73,13 @@ class Lookup:
     same: list[int] = field(default_factory=list)  # positions of the records that this node has, too
     absent: list[int] = field(default_factory=list)
     log_position: int = -1  # up to which the log has what was found; -1: not known before the end of the turn
-    parts: int = 1  # that are not finished: the records in memory, and each other one
+    parts: int = 1  # unfinished parts: one for the records in memory, and one for each record that is being loaded
 
     def finish_part(self, _error: Failure | None = None) -> None:
-        """A record that could not be read is neither the same nor absent."""
+        """Notes that one part of the lookup has ended, and calls `then` after the last part.
+
+        An error is ignored: a record that could not be read counts as neither the same nor absent.
+        """
         self.parts -= 1
         if not self.parts:
             self.then(self)
@@ -101,7 +104,7 @@ class LocalTombstones(NodeProtocol):
         return self._now.wall_ms - self._config.collect_after_ms
 
     def _judge(self) -> Callable[[bytes], bool]:
-        """Tells whether a record has had no visible value for long enough."""
+        """Returns a function that tells whether a record has been deleted or expired for at least `collect_after_ms`."""
         since_ms = self._dead_since_ms
         lag_ms = self._now.lag_ms(0)
 
@@ -124,8 +127,12 @@ class LocalTombstones(NodeProtocol):
         on_living: Callable[[bytes, IndexedCollection], None],
         on_dead: Callable[[bytes, bytes], None] | None = None,
     ) -> None:
-        """Lists the dead records, of about `limit` that are due (`Store.due`). Before that, `on_living` gets the row key and
-        the state of each living collection among them."""
+        """Examines about `limit` due entries of the expiry index, and passes the row keys and digests of the dead records to
+        `then`.
+
+        Before that, `on_living` gets the row key and the state of each living collection among the entries. The other
+        arguments are those of `Store.due`.
+        """
         is_dead = self._judge()
         since_ms = self._dead_since_ms
         living: dict[bytes, IndexedCollection] = {}  # by digest. A worker may add to it
@@ -149,7 +156,10 @@ class LocalTombstones(NodeProtocol):
         )
 
     def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:
-        """B4: a worker reads the pages of these (record, name). `then` meets a damaged one by itself."""
+        """Has a worker load the pages of these (record, member name) pairs into the cache, and then calls `then` (B4).
+
+        A damaged page is not reported here, because `then` meets it by itself.
+        """
         self._loader.read_pages(
             lambda: list(starmap(versions.digest_of_member, members)), lambda _: then(), is_long=True
         )
@@ -161,7 +171,11 @@ class LocalTombstones(NodeProtocol):
         then: Callable[[], None],
         start: int = 0,
     ) -> None:
-        """Calls `work` with some positions and with what follows it, each time when their pages are in the cache."""
+        """Runs `work` on the records from `start` on, in portions, and loads the pages that each portion needs first. Calls
+        `then` after the last portion.
+
+        `work` gets the positions of a portion in `records`, and a function that it must call to continue.
+        """
         end = len(records)
         members = []
         for at in compress(count(start), map(itemgetter(2), records[start:])):
@@ -178,7 +192,7 @@ class LocalTombstones(NodeProtocol):
             work(range(start, end), following)
 
     def _find(self, named: Sequence[DeadRecord]) -> Iterator[tuple[DeadRecord, int, bytes | None]]:
-        """Each with its slot, and with its record if that is in memory."""
+        """Returns each of the named records with its slot, and with this node's copy, which is None if it is not in memory."""
         # hot path: `slot_of_row` is written out for most keys.
         row_keys = [each[0] for each in named]
         slots = [
@@ -192,9 +206,11 @@ class LocalTombstones(NodeProtocol):
     # -- checking
 
     def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor: int = 0) -> None:
-        """When it is on the disk, `then` gets the positions of the records that this node has in the same form, or not at all.
+        """Finds the records that this node has in the same form and dead, or does not have at all, and passes their positions
+        to `then`.
 
-        `floor` is set in the second check, when all owners have agreed that they are dead.
+        `then` is called only when this node's copies are on its disk. `floor` is set in a round's second check, when all
+        owners have agreed that the records are dead. The node then refuses frames with older stamps.
         """
         if floor and self._observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
@@ -210,7 +226,7 @@ class LocalTombstones(NodeProtocol):
         self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
 
     def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
-        """Has the store read those that it has not come to yet, or has forgotten."""
+        """Has the store read the dead records of which it has no cached summary (`Remains`), and then calls `then`."""
         row_keys = [row_key for row_key, _, member in records if member is None]
         if unknown := list(compress(row_keys, map(not_, self._store.remains(row_keys)))):
             self._store.read_remains(unknown, self._dead_since_ms, then)
@@ -218,7 +234,10 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
-        """For each record that is the same here, and dead by this node's clock. The others have to be looked up."""
+        """Returns the store's cached summary of each record that is the same here, and dead by this node's clock.
+
+        The list has None for every other record, which has to be looked up.
+        """
         # hot path
         live = self._live
         since_ms = self._dead_since_ms
@@ -235,6 +254,9 @@ class LocalTombstones(NodeProtocol):
         ]
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
+        """Compares the records at these positions with this node's copies, and notes in `lookup` which are the same or
+        absent. It loads copies that are not in memory.
+        """
         # hot path
         confirmed = lookup.confirmed
         live = self._live
@@ -267,7 +289,7 @@ class LocalTombstones(NodeProtocol):
         self._turn.asked |= turn_end.TOMBSTONES
 
     def end_turn(self) -> None:
-        """The turn is in the log: answers the checks whose records are on the disk."""
+        """Answers the waiting checks whose records are on the disk by now. It runs after the turn's writes are in the log."""
         store = self._store
         waiting = self._unsynced
         for lookup, _ in reversed(waiting):
@@ -283,7 +305,12 @@ class LocalTombstones(NodeProtocol):
     # -- dropping
 
     def drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops the records that are still the same, and calls `then` in the turn in which the last one is dropped."""
+        """Drops those of the dead records that have not changed since they were checked, and calls `then` in the turn in
+        which the last is dropped.
+
+        From now on, the node refuses frames from before `stamp`. If the stamp is too far ahead of its clock, it drops
+        nothing.
+        """
         if self._observe(stamp):
             self._clock.floor = max(self._clock.floor, stamp)
             self._in_parts(
@@ -293,9 +320,8 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        if (
-            self._shared.keeps_records or self._store.failed
-        ):  # S8: the first owner keeps them, too, and finds them again
+        # S8: the first owner keeps the records, too, and finds them again.
+        if self._shared.keeps_records or self._store.failed:
             then()
             return
         cold: list[DeadRecord] = []
@@ -350,7 +376,9 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
-        """Drops those that need no read, and returns the others."""
+        """Drops the records that the store's cached summaries show to be unchanged, which needs no read. Returns the other
+        records.
+        """
         # hot path
         known = self._remains_of(records)
         owners = self._topology.owners
@@ -363,7 +391,11 @@ class LocalTombstones(NodeProtocol):
         return list(compress(records, map(not_, known)))
 
     def _drop_by_step(self, slot: int, row_key: bytes, record: bytes, names: list[bytes]) -> None:
-        """V10: the owners have to agree on this change. If they do not, the members are due again later."""
+        """Starts an agreed step that drops the traces of the removed members `names` from a register of release 0.4.0, if
+        this node is the first owner.
+
+        The owners have to agree on this change (V10). If they do not, the members are due again later.
+        """
         bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
             arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]
@@ -372,6 +404,7 @@ class LocalTombstones(NodeProtocol):
     # -- questions of other nodes
 
     def answer_check(self, link: Link, message: CheckTombstones) -> None:
+        """Answers the first owner's question which of some dead records this node has in the same form, or not at all."""
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
         if not refusal and len(self._unsynced) >= QUESTIONS_MAX:
             refusal = messages.OVERLOADED
@@ -386,21 +419,31 @@ class LocalTombstones(NodeProtocol):
         self.check(_records_in(message), checked, message.floor)
 
     def answer_quiesce(self, link: Link, message: Quiesce) -> None:
-        """Answers when this node is quiescent. Without an answer, the asker gives up."""
+        """Replies to a peer's `Quiesce` once all work that this node has under way has ended.
+
+        A message with a wrong epoch or stamp gets no reply, and the asker gives up.
+        """
         if not self._refusal(message.epoch) and self._observe(message.stamp):
             self.quiesce(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
 
     def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
-        """Calls `then` when this node is quiescent, and every member would refuse a copy of its disk from before that (T9)."""
+        """Calls `then` when all work that this node has under way has ended, and all members have stored a later disk mark of
+        this node.
+
+        Every member then refuses a copy of this node's disk from before that moment (T9).
+        """
         self._barrier.ask(partial(self._disk_marks.publish, then, asker), asker)
 
     @property
     def publish_ms(self) -> float:
-        """Returns how long the disk marks may hold up the answer of a member that is quiescent."""
+        """Returns for how many milliseconds the exchange of disk marks may delay the answer of a member that is quiescent."""
         return self._disk_marks.publish_ms
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
-        """All owners have these records or none, and all members are quiescent."""
+        """Drops the dead records that the first owner names, and replies when that is done, or refuses.
+
+        The first owner has checked that every owner has these records or none, and that all members are quiescent.
+        """
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
         if refusal:
             self._peers.post(link, encode(DropReply(message.id, refusal)))
@@ -422,6 +465,8 @@ def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:
 
 
 def _is_whole(message: CheckTombstones | DropTombstones) -> bool:
-    """The columns of a message have the same length."""
+    """Returns whether the message names at least one record, and its lists of row keys, digests and members have matching
+    lengths.
+    """
     count = len(message.row_keys)
     return bool(count) and len(message.digests) == DIGEST_BYTES * count and len(message.members) in (0, count)

@@ -18,7 +18,7 @@ NAMES_PER_WRITE = 2  # more in both, for each write since the last step: a round
 USUAL_OWNERS = 3  # with fewer, a write counts for more, because this node is the first owner of more of its keys
 # A removed member counts as so many writes: dead keys have different first owners, but the members of a key have only one.
 WRITES_PER_MEMBER = 6
-SPREAD_MS = 500.0  # over which it counts, because one command can remove more members than a frame takes
+SPREAD_MS = 500.0  # A removal counts over so long, because one command can remove more members than a frame takes
 SAVED_KEYS = 1_000
 KEY_READS = 5  # the collection of a record costs each owner as much as so many reads
 IDLE_MS = 500.0  # a node that has served no client for so long makes next to no pauses
@@ -26,7 +26,7 @@ STEP_MS = 10.0  # between two steps while it has work
 
 
 class CollectionPace(NodeProtocol):
-    """A step is one run of the collector's timer."""
+    """Decides how much work the tombstone collector may do in each step, which is one run of its timer."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -34,16 +34,19 @@ class CollectionPace(NodeProtocol):
         self.portion = PAGE_NAMES  # names in a page or a frame, in this step
         self._account = self._store.budget.account(lambda: self._now.now_ms)
         self._written = self._requests = 0  # of the store and the node, at the last step
-        self._member_writes = 0  # as which removed members have counted so far
-        self._served_ms = 0.0  # when a client last was
-        self._slept_ms = STEP_MS  # by choice, before this step
+        self._member_writes = 0  # the writes that were counted for removed members so far
+        self._served_ms = 0.0  # when a client was last served
+        self._slept_ms = STEP_MS  # how long the collector chose to sleep before this step
 
     @property
     def may_work(self) -> bool:
         return self._account.may_work
 
     def begin_step(self) -> int:
-        """Sets the budget and the portion of a step. Returns as how many writes the time since the last step counts."""
+        """Sets the time budget and the page size for the collector's next step, from the load since its last step.
+
+        Returns the weighted number of writes since then, in which removed members count, too.
+        """
         # Until the removals of a turn are logged, the count of the store is too low by these.
         writes = max(0, self._store.written - self._written)
         self._written += writes
@@ -67,12 +70,18 @@ class CollectionPace(NodeProtocol):
         self._slept_ms = max(STEP_MS, next_ms - self._now.now_ms)
 
     def pay(self, found: int, looked: int) -> None:
-        """Pays for a page that has looked at so many entries of the index, and has found so many dead records."""
+        """Charges the budget for one page of the search, which has examined `looked` entries of the expiry index, and has
+        found `found` dead records.
+        """
         # For each record that it finds, the other owners find one that it has to drop. Stale entries are cheap.
         self._account.spend(cost_ms(KEY_READS * len(self._topology.owners[0]) * found or looked / 2))
 
     def _take_member_writes(self) -> int:
-        """Returns this step's share of the writes as which removed members count."""
+        """Returns how many writes this step should count for members that were removed from collections, and notes them as
+        counted.
+
+        Each removed member counts as WRITES_PER_MEMBER writes, spread over SPREAD_MS.
+        """
         uncounted = WRITES_PER_MEMBER * self._store.removed_members - self._member_writes
         writes = ceil(uncounted * min(1.0, self._slept_ms / SPREAD_MS))
         self._member_writes += writes

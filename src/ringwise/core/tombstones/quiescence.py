@@ -32,7 +32,7 @@ class Background(Protocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """It has no states in its hands, and keeps none for other nodes."""
+        """Returns whether the protocol holds no record that it might still write, here or at another node."""
 
 
 @dataclass(eq=False, slots=True)
@@ -46,7 +46,9 @@ class _Question:
 
 
 class QuiescenceBarrier(NodeProtocol):
-    """Tells when this node is quiescent. Questions are few: each member asks one at a time."""
+    """Tells when all work that was under way on this node at some moment has ended. Questions are few, because each member
+    asks one at a time.
+    """
 
     def __init__(
         self,
@@ -55,7 +57,9 @@ class QuiescenceBarrier(NodeProtocol):
         background: Sequence[Background],
         has_steps: Callable[[int], bool],
     ) -> None:
-        """`has_steps`: whether a step with a receipt is under way that had begun by this request id (R19)."""
+        """Creates the barrier. `has_steps` tells whether a step with a receipt is still under way that had begun by a given
+        request id (R19).
+        """
         super().__init__(shared)
         self._hints = hints
         self._background = background
@@ -65,15 +69,19 @@ class QuiescenceBarrier(NodeProtocol):
         self._turn.on(turn_end.QUIESCENCE, self.end_turn)
 
     def ask(self, then: Callable[[], None], asker: Hashable = None, absent: Sequence[NodeId] = ()) -> None:
-        """Calls `then` at the end of a turn, when all that is under way now has ended. It replaces the asker's last question.
+        """Calls `then` at the end of a turn, once all work that is under way now has ended, and also the work that follows
+        from it.
 
-        Hints for the `absent` members do not hold it up (V12).
+        The call replaces the last question of the same `asker`. Hints for the `absent` members do not hold it up (V12).
         """
         self._new[asker or then] = then, absent
         self._turn.asked |= turn_end.QUIESCENCE
 
     def end_turn(self) -> None:
-        """No batch is open: every operation waits for a peer or for the disk."""
+        """Registers the questions of this turn, and answers those whose work has ended.
+
+        It runs at the end of a turn, when no batch is open, so every operation waits for a peer or for the disk.
+        """
         if self._new:
             new = self._new
             self._new = {}
@@ -89,7 +97,11 @@ class QuiescenceBarrier(NodeProtocol):
             self._turn.next |= turn_end.QUIESCENCE
 
     def _answer(self, question: _Question) -> bool:
-        """Answers a question if it is time. Returns whether it was."""
+        """Calls the question's callback if all work that it waits for has ended, and the log is on the disk. Returns whether
+        it has done so.
+
+        When one generation of work has ended, the question first goes on to the work that this generation has started.
+        """
         if not (self._hints.is_quiescent_without(question.absent) if question.absent else self._hints.is_quiescent):
             return False
         if self._peers.has_pending(question.last_request) or self._loader.has_pending(question.last_load):
@@ -108,7 +120,11 @@ class QuiescenceBarrier(NodeProtocol):
         return True
 
     def _is_on_disk(self, question: _Question) -> bool:
-        """A power failure must not bring back what this node has handed over and deleted."""
+        """Returns whether the log is on the disk as far as it reached at the first call for this question. That first call
+        asks for a sync.
+
+        A power failure must not bring back records that this node has handed over and deleted.
+        """
         store = self._store
         if question.log_position < 0:
             question.log_position = store.position

@@ -63,6 +63,8 @@ QUIESCE_TIMEOUTS = 10  # A request to a hung member takes two request timeouts t
 
 
 class Candidate(NamedTuple):
+    """Is an expired record whose space the reclaimer may get back while a member is away."""
+
     slot: int
     row_key: bytes
     digest: bytes
@@ -72,7 +74,9 @@ class Candidate(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, record: bytes, wall_ms: int) -> Candidate | None:
-        """Returns None if this dead record has to stay as it is. A worker may call it."""
+        """Returns a candidate for this dead record, or None if the record has nothing to lose, or has to stay as it is. A
+        worker may call it.
+        """
         if is_memory_row(row_key) or needs_conversion(record) or versions.is_partial(record):
             return None
         dead = DeadState.of(record, wall_ms)
@@ -85,14 +89,16 @@ class Candidate(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """Returns for how many plain keys it counts, in memory and in time."""
+        """Returns as how many plain keys the candidate counts, in memory and in time."""
         return 1 + len(self.dead.state.siblings) // VERSIONS_OF_KEY
 
     def is_hidden_by(self, outage: Outage) -> bool:
+        """Returns whether the absent members cannot have heard of this record."""
         origin = origin_of(key_of(self.row_key))
         return outage.hides(*origin) if origin else outage.hides_key(self.dead)
 
     def covers(self, copy: bytes) -> bool:
+        """Returns whether this record has seen all writes of a peer's copy, which may be a stub."""
         theirs = progress_of(copy) if is_stub(copy) else Progress.of(versions.seen_dots(copy))
         return Progress.of(self.dead.state).includes(theirs)
 
@@ -101,7 +107,9 @@ Copies = list[tuple[Candidate, list[NodeId]]]  # Each candidate comes with the p
 
 
 class Reclaimer(NodeProtocol):
-    """Replaces the expired records of the slots of which this node is the first live owner."""
+    """Replaces expired records by small remainders while a member is away, in the slots of which this node is the first live
+    owner.
+    """
 
     def __init__(
         self,
@@ -130,7 +138,12 @@ class Reclaimer(NodeProtocol):
         return sorted(node for node in self._topology.members if not self._peers.is_up(node))
 
     def add(self, candidates: Sequence[Candidate]) -> None:
-        """Nothing is written under the document of an old release (T6)."""
+        """Queues expired records for the next round, as far as there is room. It skips records from before the last contact
+        with an absent member.
+
+        It queues nothing while all members are up, or while the cluster has the format of a release that is too old for
+        remainders (T6).
+        """
         if candidates and (absent := self.absent) and self._topology.format >= FORMAT_BEFORE:
             stamp = self._contacts.with_any(absent).stamp
             for each in candidates:
@@ -185,7 +198,12 @@ class Reclaimer(NodeProtocol):
                 self._replace([(each, peers) for each, peers in copies if each.is_hidden_by(outage)], absent)
 
     def _quiesce(self, absent: list[NodeId]) -> tuple[Outage, int]:
-        """Returns the outage, and a time up to which all later commands will find values expired."""
+        """Waits until all members that are up have ended their work under way, and have reported their last contacts with the
+        absent members.
+
+        Returns these contacts as an `Outage`, and a wall time up to which all later commands will find values expired. Raises
+        RemoteFailed if a member does not answer.
+        """
         answers = [remote.ask(QuiesceWithout, LastContact, absent) for remote in self._remotes.values()]
         own: list[LastContact] = []
 
@@ -202,7 +220,11 @@ class Reclaimer(NodeProtocol):
         return Outage([Contact(each.stamp, each.next_actor) for each in replies]), min(each.wall_ms for each in replies)
 
     def _compare(self, frame: list[Candidate], absent: list[NodeId]) -> Copies:
-        """Returns the candidates of which no peer has more. If an owner is absent, any peer may be its fallback node."""
+        """Reads the peers' copies of the candidates. Returns the candidates of which no peer has a further write, each with
+        the peers that have a copy.
+
+        If an owner is absent, all peers are asked, because any of them may be its fallback node.
+        """
         asked = defaultdict[NodeId, list[bytes]](list)
         copies = {each.row_key: (each, list[NodeId]()) for each in frame}
         for each in frame:
@@ -228,7 +250,11 @@ class Reclaimer(NodeProtocol):
         return [each for row_key, each in copies.items() if row_key not in objected]
 
     def _replace(self, copies: Copies, absent: list[NodeId]) -> None:
-        """A peer that misses its frame keeps the whole record, until repair or a handover meets it."""
+        """Replaces each expired record by its remainder, here and at the peers that have a copy. Receipts and decisions are
+        dropped instead.
+
+        A peer that misses its frame keeps the whole record, until repair or a handover reaches it.
+        """
         remainders = defaultdict[tuple[NodeId, NodeId], list[Row]](list)
         dropped = defaultdict[NodeId, list[Candidate]](list)
 
@@ -266,7 +292,11 @@ class Reclaimer(NodeProtocol):
             self._job.pause()
 
     def _replace_own(self, each: Candidate) -> Row | None:
-        """Returns the row for the other copies, if this node's record is still the one that was compared."""
+        """Replaces this node's expired record by its remainder, and returns the row to send to the other copies.
+
+        Returns None if the record has changed since it was compared, or cannot be written now. It also returns None for a
+        linearizable key, which an agreed step ends instead.
+        """
         slot = each.slot
         row_key = each.row_key
         store = self._store
@@ -294,7 +324,11 @@ class Reclaimer(NodeProtocol):
     # -- for the rounds of any member
 
     def answer(self, link: Link, message: QuiesceWithout) -> None:
-        """Answers when this node is quiescent. Without an answer, the asker gives up."""
+        """Replies to a peer with this node's last contact with the absent members, once the work that this node has under way
+        has ended.
+
+        A message with a wrong epoch gets no reply, and the asker gives up.
+        """
         if message.absent and not self._refuse_epoch(message.epoch):
             self._when_quiescent(
                 link.peer, message.id, message.absent, lambda reply: self._peers.post(link, encode(reply))
@@ -310,7 +344,9 @@ class Reclaimer(NodeProtocol):
 
 
 def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate]]:
-    """Yields the candidates in small groups, each of one incarnation of a bucket (T5)."""
+    """Yields the candidates in groups that each fill about `factor` frames. A group belongs to one incarnation of one bucket
+    (T5).
+    """
     frames = defaultdict[bytes, list[Candidate]](list)
     shares = defaultdict[bytes, float](float)
     for each in candidates:

@@ -31,7 +31,9 @@ class _Run(NamedTuple):
 
 
 class RemovedMembers(NodeProtocol):
-    """Collections take turns, so a large one holds up no other."""
+    """Lists the traces of removed members that living collections still have. The collections take turns, so a large one
+    holds up no other.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -45,7 +47,10 @@ class RemovedMembers(NodeProtocol):
         self.waiting.setdefault(row_key, _Run(state, range(state.removed.size)))
 
     def find(self, limit: int, then: Callable[[list[tuple[int, DeadRecord]], int], None]) -> None:
-        """Looks at the next `limit` members. `then` gets those that are due, with their slots, and the number of all."""
+        """Has a worker examine the next `limit` removed members of the waiting collections.
+
+        `then` gets the members that were removed long enough ago, each with its slot, and the number of members examined.
+        """
         runs: dict[bytes, _Run] = {}
         left = limit
         while self.waiting and left:

@@ -56,7 +56,9 @@ class RoundFailed(Exception):
 
 
 class Round(NodeProtocol):
-    """Collects the candidates, on the fiber of the collector's job. Each method that waits may raise RoundFailed."""
+    """Runs one round of tombstone collection on the fiber of the collector's job. Each method that waits may raise
+    RoundFailed.
+    """
 
     def __init__(
         self, shared: SharedState, job: Job, local: LocalTombstones, pace: CollectionPace, candidates: Candidates
@@ -66,16 +68,20 @@ class Round(NodeProtocol):
         self._local = local
         self._pace = pace
         self._candidates = candidates
-        self._sent_ms = 0.0  # when the phase has begun, or has sent its last frame
+        self._sent_ms = 0.0  # when the present phase began, or sent its last frame
         self._unsent: dict[NodeId, int] = {}  # by owner: where the records begin that this phase has still to send
 
     @property
     def is_sending(self) -> bool:
-        """Returns whether this step has sent frames, and left some for the next."""
+        """Returns whether the round has sent frames in this step of the collector, and has more to send in the next."""
         return bool(self._unsent) and self._sent_ms == self._now.now_ms
 
     def run(self) -> None:
-        """Returns when the records to which no owner has objected are dropped."""
+        """Checks the dead records with all owners, waits until all members are quiescent, checks again, and has the records
+        dropped.
+
+        A record to which an owner objects is left out. Raises RoundFailed if a member refuses, or does not answer in time.
+        """
         self._check(floor=0)
         if self._candidates.records:
             stamp = self._wait_for_quiescence()
@@ -86,7 +92,11 @@ class Round(NodeProtocol):
     # -- the phases
 
     def _check(self, floor: int) -> None:
-        """Leaves only the records that each owner has in the same form, or not at all."""
+        """Asks all owners about the candidates, and keeps only the records that each owner has in the same form, or not at
+        all.
+
+        `floor` is 0 in the first check. In the second, it is the stamp before which the owners refuse frames.
+        """
         for owner, records, reply in self._ask_owners(self._candidates.by_owner, partial(self._ask_to_check, floor)):
             self._note_agreement(owner, records, reply.positions)
 
@@ -95,7 +105,9 @@ class Round(NodeProtocol):
             self._candidates.records.discard(records[position])
 
     def _wait_for_quiescence(self) -> int:
-        """Returns a stamp when all members have ended what they had under way at that stamp."""
+        """Issues a stamp, waits until all members have ended the work that they had under way at that time, and returns the
+        stamp.
+        """
         me = self._peers.me
         stamp = self._clock.issue()
         self._sent_ms = self._now.now_ms
@@ -112,7 +124,10 @@ class Round(NodeProtocol):
         return stamp
 
     def _drop(self, stamp: int) -> None:
-        """Has the records dropped, by this node last. So it finds a record again if another owner does not get the frame."""
+        """Has all owners drop the checked records, and waits for their replies.
+
+        This node drops its copies last, so that it finds a record again if another owner does not get the frame.
+        """
         self._clock.floor = max(self._clock.floor, min(stamp, self._clock.last))  # V7: it may have been set back
         me = self._peers.me
         for owners in self._candidates.by_owner.keys() - {me}, {me}:
@@ -142,9 +157,11 @@ class Round(NodeProtocol):
     def _ask_owners(
         self, owners: Iterable[NodeId], ask: Ask, in_flight_max: float = inf
     ) -> Iterator[tuple[NodeId, list[DeadRecord], Any]]:
-        """Asks each owner about its records, and yields each reply with its owner and the records of its question.
+        """Sends each owner its records in frames, by calling `ask`. Yields (owner, records of the frame, reply) for each
+        reply.
 
-        An owner gets one frame in a step, so that turns stay short.
+        An owner gets one frame in each step of the collector, so that turns stay short, and has at most `in_flight_max`
+        unanswered frames.
         """
         began_ms = self._sent_ms = self._now.now_ms
         self._unsent = dict.fromkeys(sorted(owners), 0)
@@ -163,7 +180,10 @@ class Round(NodeProtocol):
                 yield question.peer, asked.pop(question), question.replies[0]
 
     def _take_frame(self, owner: NodeId, began_ms: float) -> list[DeadRecord]:
-        """Returns the next records for an owner, if they are due and its link has room."""
+        """Returns the next records to send to an owner, and notes them as sent.
+
+        The list is empty if the owner's link has no room, or if the phase that began at `began_ms` is ahead of its pace.
+        """
         link = self._peers.links.get(owner)
         if owner != self._peers.me and (link is None or not link.ready()):
             return []
@@ -182,13 +202,18 @@ class Round(NodeProtocol):
         return self._sent_ms + DEADLINES * self._config.request_timeout_ms
 
     def _give_up_if_late(self, awaited: Iterable[NodeId], deadline_ms: float) -> None:
-        """Raises RoundFailed after the deadline, and also if the owners may have changed, or this node cannot write."""
+        """Raises RoundFailed with the `awaited` members if the deadline has passed, the topology has changed, or this node's
+        store has failed.
+        """
         if self._now.now_ms > deadline_ms or self._candidates.epoch != self._topology.epoch or self._store.failed:
             raise RoundFailed(awaited)
 
 
 def _columns(records: list[DeadRecord]) -> tuple[list[bytes], bytes, list[bytes | None]]:
-    """Returns the row keys, the digests and the members, as a message has them. It leaves out members that are all None."""
+    """Splits dead records into the columns of a message: row keys, joined digests, and member names.
+
+    The list of member names is empty if all records are whole keys.
+    """
     members = [member for _, _, member in records]
     has_members = members.count(None) < len(members)
     digests = b"".join([digest for _, digest, _ in records])

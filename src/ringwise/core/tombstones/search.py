@@ -29,9 +29,9 @@ from ringwise.core.tombstones.reclaimer import Candidate, Reclaimer
 from ringwise.core.tombstones.removed_members import RemovedMembers
 from ringwise.core.transfer.purges import Purges
 
-CALM_MS = 100.0  # until it asks again, if nothing is due
-CALM_SHARE = 0.1  # or up to so much of `collect_after_ms`, since few new records are due earlier
-FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
+CALM_MS = 100.0  # If nothing is due, the search asks again after so long,
+CALM_SHARE = 0.1  # or after up to this share of `collect_after_ms`, since few new records are due earlier
+FORGET_INTERVALS = 40  # After so many without a dead record, none waits (storage/summaries/due_records.py)
 PAGES_AT_ONCE = 2  # in a step
 # A round takes some seconds however small it is, because it waits for the disks twice. Writes during these waits make room for
 # more keys. Those during its work do not, or each round would be larger than the last, until its remains outgrew the cache.
@@ -39,13 +39,13 @@ ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 
 
 class Candidates:
-    """The dead records of a round, which were found under one epoch."""
+    """Has the dead records for one round of collection, all found under one epoch of the topology."""
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
-        self.records: set[DeadRecord] = set()  # to which no owner has objected
-        self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # also the others
-        self.room = ROUND_KEYS_MIN  # that is left, in usual keys
+        self.records: set[DeadRecord] = set()  # the records to which no owner has objected
+        self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # all records of each owner, even after an objection
+        self.room = ROUND_KEYS_MIN  # how many more keys of usual length the round takes
         self.first_ms = 0.0  # when the first one was found
 
     def add(self, record: DeadRecord, owners: Iterable[NodeId]) -> None:
@@ -55,12 +55,13 @@ class Candidates:
             self.by_owner.setdefault(owner, []).append(record)
 
     def make_room(self, keys: int) -> None:
+        """Lets the round take `keys` more records, up to ROUND_KEYS_MAX, if it has any records yet."""
         if self.records:
             self.room = min(self.room + keys, ROUND_KEYS_MAX - len(self.records))
 
 
 class DeadRecordSearch(NodeProtocol):
-    """Searches the slots of which this node is the first owner."""
+    """Finds dead records for tombstone collection, page by page, in the slots of which this node is the first owner."""
 
     def __init__(
         self,
@@ -72,7 +73,7 @@ class DeadRecordSearch(NodeProtocol):
         pace: CollectionPace,
         on_page: Callable[[], None],
     ) -> None:
-        """`on_page` is called after each page."""
+        """Creates the search. It calls `on_page` whenever it has finished a page."""
         super().__init__(shared)
         self._local = local
         self._fields = fields
@@ -89,8 +90,8 @@ class DeadRecordSearch(NodeProtocol):
         self._is_finding = False
         self._was_index_last = False  # The last page was one of the index, and not of removed members.
         self._next_index_ms = 0.0
-        self._found_ms = 0.0  # the last dead record
-        self._looks_left = 0  # entries of the index, in this step
+        self._found_ms = 0.0  # when the last dead record was found
+        self._looks_left = 0  # how many more entries of the index this step may examine
         self._first_owned: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
         self._first_live: tuple[object, bytes] = None, b""  # It keeps the last result of `live_slots`.
 
@@ -98,11 +99,15 @@ class DeadRecordSearch(NodeProtocol):
 
     @property
     def away(self) -> list[NodeId]:
-        """Returns the members without which no round begins."""
+        """Returns the members that keep a round from beginning: those that are down, or else those that are still copying
+        their data.
+        """
         return self._reclaimer.absent or sorted(self._topology.bootstrapping)
 
     def take(self) -> Candidates:
-        """Returns the records for a round. The search leaves them out until `give_back`."""
+        """Hands the records found so far to a round, and starts a new list. The search skips these records until `give_back`
+        is called.
+        """
         self.taken, self.found = self.found, Candidates(self._topology.epoch)
         return self.taken
 
@@ -110,12 +115,12 @@ class DeadRecordSearch(NodeProtocol):
         self.taken = Candidates(0)
 
     def note_postponed(self, records: int, members: list[NodeId]) -> None:
-        """Notes that so many records have to wait, because of these members. With (0, []), none waits."""
+        """Notes for `status` how many dead records have to wait, and for which members. With (0, []), no record waits."""
         self.postponed = records
         self.postponed_for = members
 
     def forget(self) -> None:
-        """Forgets what it has found for the next round."""
+        """Discards the records and collections that were found for the next round. They are due again later."""
         self.found = Candidates(self._topology.epoch)
         self._members.waiting.clear()
 
@@ -123,21 +128,27 @@ class DeadRecordSearch(NodeProtocol):
 
     @property
     def next_page_ms(self) -> float:
-        """Returns when there is something to look at."""
+        """Returns when the next page of removed members or of the expiry index is due."""
         return SOON if self._members.waiting else self._next_index_ms
 
     @property
     def due_ms(self) -> float:
-        """Returns when the search wants its next step."""
+        """Returns when the search wants its next step, or infinity while a page is being read, or the next round is full."""
         return inf if self._is_finding or self.found.room <= 0 else self.next_page_ms
 
     def step(self, *, may_search: bool) -> None:
-        """Begins to look at the few pages of a step. Without `may_search`, it asks for no further page."""
+        """Starts to examine the few pages that one step of the collector allows. If `may_search` is false, it asks for no
+        further page.
+        """
         self._looks_left = PAGES_AT_ONCE * self._pace.portion if may_search else 0
         self._find()
 
     def _find(self) -> None:
-        """Asks for the next page, if it is time: of the index, or of the members of collections that it has named."""
+        """Asks for the next page if one is due, and the budget and the next round have room.
+
+        The page comes from the expiry index, or from the removed members of collections that the index has named. The two
+        take turns.
+        """
         is_full = self.found.room <= 0 or not self._pace.may_work or self._fields.is_full
         is_early = self._now.now_ms < self.next_page_ms or self._looks_left <= 0
         if self._is_finding or is_full or is_early:
@@ -160,7 +171,9 @@ class DeadRecordSearch(NodeProtocol):
     def _find_in_outage(
         self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
     ) -> None:
-        """Gives the dead records of a page to the reclaimer, because no round can begin."""
+        """Reads one page of the expiry index, and gives its dead records to the reclaimer, because no round can begin while a
+        member is away.
+        """
         candidates = list[Candidate | None]()
         since_ms = self._now.wall_ms - self._config.collect_after_ms
 
@@ -174,7 +187,9 @@ class DeadRecordSearch(NodeProtocol):
         self._local.find_due(min(limit, PAGE_NAMES // 2), self.live_slots(), True, found, on_living, on_dead)
 
     def _add_collection(self, epoch: int, row_key: bytes, state: IndexedCollection) -> None:
-        """Has the dead parts of a living collection removed."""
+        """Queues the cleanup of a living collection: of its expired fields, the traces of its removed members, and its
+        replaced types.
+        """
         if 0 < state.totals.first_expiry_ms <= self._now.wall_ms - self._config.collect_after_ms:
             self._fields.add(row_key)
         if state.removed.size and epoch == self.found.epoch:
@@ -199,7 +214,11 @@ class DeadRecordSearch(NodeProtocol):
         self._on_page()
 
     def _add_found(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
-        """Ends a page. Each of its `records` comes with its slot."""
+        """Adds the dead records of a finished page to the next round, and charges the budget for the `looked` entries
+        examined.
+
+        Each record comes with its slot. The records are ignored if the topology has changed since `epoch`.
+        """
         self._is_finding = False
         self._looks_left -= max(looked, self._pace.portion)
         now_ms = self._now.now_ms

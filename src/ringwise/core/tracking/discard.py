@@ -11,6 +11,8 @@ ENTRIES_AT_ONCE = 5_000
 
 
 class Discarded:
+    """Empties the dictionaries that it is given, a few thousand entries in each run of its timer."""
+
     def __init__(self, timers: Timers) -> None:
         self._tables: list[dict[Any, Any]] = []
         self._timer = timers.add(self._free_some)

@@ -43,13 +43,15 @@ class Tracker(Protocol):
     prefixes: list[bytes]
 
     def buckets(self) -> Collection[int]:
-        """The numbers of those in which its prefixes count."""
+        """Returns the numbers of the buckets in which the connection's prefixes apply."""
 
     def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
-        """`checksums`: of the records that owners have reported."""
+        """Queues an invalidation of the key for the client. `checksums` are those of the records that the owners have
+        reported.
+        """
 
     def send(self) -> None:
-        """The invalidations so far."""
+        """Sends the queued invalidations to the client."""
 
     def may_have_cached(self, bucket: int) -> bool: ...
     def drop_all(self) -> None: ...
@@ -58,7 +60,7 @@ class Tracker(Protocol):
 @dataclass(eq=False, slots=True)
 class _Entry:
     since: int  # the number of its first watch. A report on an earlier watch tells of a change from before the read
-    owners: tuple[NodeId, ...]  # that have got a watch
+    owners: tuple[NodeId, ...]  # the owners that have got a watch
     trackers: set[Tracker]
 
 
@@ -69,7 +71,7 @@ class _Owner:
     heard_ms: float
     sent: int = 0
     received: int = 0
-    confirmed: int = 0  # of those that were sent
+    confirmed: int = 0  # how many of the sent messages the member has acknowledged
 
 
 @dataclass(eq=False, slots=True)
@@ -79,7 +81,11 @@ class _Gathered:
 
 
 class TrackedKeys(NodeProtocol):
-    """It sends nothing until a client has read a key, or has named a prefix."""
+    """Keeps the keys that this node's clients may have cached, watches them at their owners, and invalidates them when they
+    change.
+
+    It sends nothing until a client has read a key, or has named a prefix.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -92,10 +98,10 @@ class TrackedKeys(NodeProtocol):
         self._with_prefixes: dict[Tracker, None] = {}
         self._gathered: dict[bytes, _Gathered] = {}  # by row key, the oldest first
         self._expiries: OrderedDict[tuple[bytes, bytes], None] = OrderedDict()  # row keys and times
-        self._unsent: dict[Tracker, None] = {}  # that have invalidations
+        self._unsent: dict[Tracker, None] = {}  # the connections with unsent invalidations
         self._session = self._watches = 0
         self._owners: dict[NodeId, _Owner] = {}  # it is empty between sessions
-        self._up: list[NodeId] = []  # when the session began
+        self._up: list[NodeId] = []  # the members that were up when the session began
         self._unwatched: list[bytes] = []  # row keys of which no owner is up
         self._confirmations: list[tuple[dict[NodeId, int], Callable[[], None]]] = []
         self._probe_ms = 0.0
@@ -109,7 +115,9 @@ class TrackedKeys(NodeProtocol):
     # -- clients
 
     def add(self, tracker: Tracker, done: Callable[[], None]) -> None:
-        """Also for one that has got more prefixes. Calls `done` when the members that are up know them."""
+        """Registers a connection that tracks keys, or notes that it has more prefixes. Calls `done` when all members that are
+        up know its prefixes.
+        """
         self.trackers[tracker] = None
         self._timer.wake()
         if tracker.prefixes:
@@ -119,7 +127,9 @@ class TrackedKeys(NodeProtocol):
             done()
 
     def remove(self, tracker: Tracker) -> None:
-        """Its keys stay until they change or are evicted."""
+        """Unregisters a connection. Its keys stay watched until they change or are evicted, or until no connection tracks
+        keys any more.
+        """
         del self.trackers[tracker]
         if tracker in self._with_prefixes:
             del self._with_prefixes[tracker]
@@ -128,7 +138,9 @@ class TrackedKeys(NodeProtocol):
             self._end_session()
 
     def track(self, tracker: Tracker, bucket: Bucket, keys: Iterable[bytes]) -> None:
-        """Call it before the keys are read."""
+        """Notes that a client may cache these keys, and asks their live owners to report changes. Call it before the keys are
+        read.
+        """
         # hot path
         self._watches += 1
         wanted: defaultdict[NodeId, list[bytes]] = defaultdict(list)
@@ -194,6 +206,9 @@ class TrackedKeys(NodeProtocol):
         self._take(link.peer, message)
 
     def _take(self, node: NodeId, message: Changed) -> None:
+        """Handles an owner's report of changed keys, and sends the invalidations. If a report is missing, it restarts the
+        session.
+        """
         owner = self._owners.get(node)
         if owner is None or message.session != self._session or 0 < message.number <= owner.received:
             return
@@ -212,7 +227,11 @@ class TrackedKeys(NodeProtocol):
         self._confirm()
 
     def _gather(self, node: NodeId, change: KeyChange) -> None:
-        """Each report is followed by an invalidation, because a client may have read from this owner since the last one."""
+        """Collects an owner's report that a key with a tracked prefix has changed. Clients get one invalidation when all live
+        owners have reported, or after GATHER_MS.
+
+        Every report is followed by an invalidation, because a client may have read from this owner since the last one.
+        """
         gathered = self._gathered.setdefault(change.row_key, _Gathered(self._now.now_ms + GATHER_MS))
         self._timer.at(gathered.until_ms)
         if gathered.checksums.setdefault(node, change.checksum) != change.checksum:  # it has changed twice
@@ -224,7 +243,12 @@ class TrackedKeys(NodeProtocol):
         self._broadcast(row_key, self._gathered.pop(row_key).checksums.values())
 
     def _note_expiry(self, change: KeyChange) -> None:
-        """Each owner finds it at another moment, but only when it is past by all clocks. So the first report is enough."""
+        """Invalidates an expired key with a tracked prefix when the first report of it arrives, and ignores further reports of
+        that expiry.
+
+        Each owner finds the expiry at another moment, but only when it has passed by all clocks. So the first report is
+        enough.
+        """
         if (expiry := (change.row_key, change.checksum)) not in self._expiries:
             self._expiries[expiry] = None
             self._broadcast(change.row_key, [change.checksum])
@@ -275,6 +299,7 @@ class TrackedKeys(NodeProtocol):
             done()
 
     def _restart(self) -> None:
+        """Ends the session, and tells all clients to drop their caches, because an invalidation may have been lost."""
         if not (self._owners or self.entries):
             return
         self.restarts += 1
@@ -282,7 +307,11 @@ class TrackedKeys(NodeProtocol):
         self._drop_caches(list(self.trackers))
 
     def _drop_caches(self, trackers: list[Tracker]) -> None:
-        """A client with prefixes may read through other nodes. So it drops its cache again when all owners have them."""
+        """Tells these clients to drop their whole caches, and sends all tracked prefixes to the members again.
+
+        A client with prefixes may read through other nodes meanwhile. So it drops its cache once more when all members have
+        the prefixes.
+        """
         self._drop_all(trackers)
         if self._with_prefixes:
             self._tell_prefixes(lambda: self._drop_all(filter(self._with_prefixes.__contains__, trackers)))

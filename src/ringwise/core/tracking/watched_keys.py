@@ -44,7 +44,9 @@ class _Watcher:
     sent: int = 0
     # By row key: the number of the watch, and when the key expires, or 0.
     keys: OrderedDict[bytes, tuple[int, int]] = field(default_factory=OrderedDict)
-    expiring: dict[int, set[bytes]] = field(default_factory=dict)  # by that time
+    expiring: dict[int, set[bytes]] = field(
+        default_factory=dict
+    )  # the row keys that expire at each time, in units of GRID_MS
     prefixes: dict[int, tuple[bytes, ...]] = field(default_factory=dict)  # by the number of the bucket
     prefixes_since_ms: int = 0
 
@@ -67,13 +69,15 @@ class _Watcher:
 
 
 class WatchedKeys(NodeProtocol):
-    """It costs a write nothing while no node watches."""
+    """Reports changes and expiries of this owner's keys to the nodes that watch them. It costs a write nothing while no node
+    watches.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.watchers: dict[NodeId, _Watcher] = {}
-        self._count = 0  # of their keys
-        self._expired_until = 0  # on the grid
+        self._count = 0  # the number of keys of all watchers
+        self._expired_until = 0  # Expiries are reported up to this time, in units of GRID_MS.
         self._discarded = Discarded(self._timers)
         self._timer = self._timers.add(self._report_expired)
 
@@ -130,7 +134,11 @@ class WatchedKeys(NodeProtocol):
         return watcher.pop(row_key, checksum)
 
     def _time_expiry(self, watcher: _Watcher, row_key: bytes, number: int, since_ms: int, ahead_ms: int) -> None:
-        """The watcher's clock may be `ahead_ms` behind this one. The key has to be gone by both."""
+        """Schedules a report for the next expiry of a watched key after `since_ms`, and first loads its record if necessary.
+
+        `number` identifies the watch. The watcher's clock may be `ahead_ms` behind this node's clock, and the key has to be
+        gone by both clocks.
+        """
         if watcher not in self.watchers.values() or watcher.keys.get(row_key) != (number, 0):
             return
         slot = slot_of_row(row_key)
@@ -150,7 +158,10 @@ class WatchedKeys(NodeProtocol):
     # -- changes
 
     def _note_stored(self, chunks: list[bytes]) -> None:
-        """At the end of a turn, before any reply that tells of these records."""
+        """Reports to each watcher which of its keys and prefixes the logged chunks have changed.
+
+        It runs at the end of a turn, before any reply that tells of these records.
+        """
         # hot path
         row_keys = {
             row_key: None for chunk in chunks for row_key in row_keys_in(chunk) if row_key[:BUCKET_BYTES] in self._live
@@ -165,7 +176,11 @@ class WatchedKeys(NodeProtocol):
                 watcher.report(changes)
 
     def _with_checksums(self, row_keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-        """A record that is gone was a collected tombstone, unless it may have been evicted."""
+        """Returns each changed row key with the checksum of its present record.
+
+        A key whose record is gone is left out, because only its tombstone was collected. In a `memory` bucket it stays,
+        because it may have been evicted.
+        """
         found = [(row_key, self._store.find(slot_of_row(row_key), row_key)) for row_key in row_keys]
         return [
             (row_key, bytes((record or b"")[CHECKSUM]))
@@ -201,7 +216,10 @@ class WatchedKeys(NodeProtocol):
 
 
 def _next_expiry(record: bytes, since_ms: int) -> int:
-    """Of the key or of a field. If that needs pages which are not in memory, it is the earliest that the record has."""
+    """Returns when the key or one of its hash fields next expires after `since_ms`, or NEVER.
+
+    If that needs pages which are not in memory, it returns the earliest expiry that the record has.
+    """
     try:
         return without_waiting(expiries_around, record, since_ms).next_ms
     except (PageCold, PageUnreadable):
