@@ -64,9 +64,10 @@ class BatchMaker:
     """
 
     def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
-        """With `large_bytes`, the receiver can read records by their keys.
+        """Prepares to turn the runs into batches. Pass `large_bytes` if the receiver can read records by their keys.
 
-        It then gets only the checksum of a larger record, and of a collection that is unreadable or cannot have pages.
+        The receiver then gets only the checksum of a larger record, and of a collection that is unreadable or cannot have
+        pages.
         """
         self.is_done = False
         self._pieces = _pieces_of(runs, large_bytes)

@@ -332,6 +332,9 @@ class KeyEvents(NodeProtocol):
         self.acknowledge(announcement)
 
     def _note_vanished(self) -> None:
+        """Publishes the events of the records that the store has dropped by itself: their expiry if that has passed, and
+        otherwise `evicted`.
+        """
         vanished = self._shared.vanished
         self._shared.vanished = []
         for row_key, record in vanished:

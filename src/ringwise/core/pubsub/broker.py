@@ -205,6 +205,12 @@ class Broker:
         return sum(feed.dropped for feed in self._feeds.values())
 
     def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
+        """Delivers a message to this node's subscribers of these topics, unless it repeats an expiry that was delivered
+        before.
+
+        The message has waited for `waited_ms` at its sender. Clients that have subscribed well after its publication do not
+        get it.
+        """
         now_ms = self._now.now_ms
         event = message.event
         # The times are those of turns, and of two clocks. So the message may be younger than it seems.
@@ -279,6 +285,9 @@ class Broker:
         return self._config.request_timeout_ms * self._now.slowness
 
     def _check_feeds(self) -> float:
+        """Runs the timers of all feeds, and asks a peer for its subscriptions again if it has come or gone. Returns when to
+        run next.
+        """
         if not self._feeds and not self._epoch:
             return inf
         self.meet_members()

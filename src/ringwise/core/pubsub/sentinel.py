@@ -89,6 +89,9 @@ class Sentinel:
         return [] if at is None else members[at + 1 :] + members[:at]
 
     def _go_on(self) -> float:
+        """Probes the candidates if that is due, and chooses the master anew. Returns when to run next, which is never while
+        no client uses Sentinel.
+        """
         if not (self._is_in_use or self.events.subscriptions.counts or any(map(self._broker.has_subscribers, _TOPICS))):
             return inf
         if self._now.now_ms >= self._probe_ms:

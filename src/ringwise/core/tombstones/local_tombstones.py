@@ -320,6 +320,11 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
+        """Drops one portion of the dead records, as far as they are unchanged, and calls `then`. Records that are not in
+        memory are loaded first.
+
+        A linearizable key keeps a record with only its flag for one more round (V10).
+        """
         # S8: the first owner keeps the records, too, and finds them again.
         if self._shared.keeps_records or self._store.failed:
             then()

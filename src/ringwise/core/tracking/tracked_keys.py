@@ -321,6 +321,11 @@ class TrackedKeys(NodeProtocol):
             tracker.drop_all()
 
     def _go_on(self) -> float:
+        """Does the periodic work of tracking, and returns when to run next.
+
+        It restarts the session if an owner is silent, or a member has come or gone. It also probes the owners, evicts keys,
+        and sends due invalidations.
+        """
         if not self.trackers:
             return inf
         now_ms = self._now.now_ms

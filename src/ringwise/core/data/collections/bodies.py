@@ -19,6 +19,7 @@ from ringwise.core.data.collections.rows import Row, Rows
 
 
 def bodies_of(state: IndexedCollection) -> Sequence[IndexedCollection]:
+    """Returns one collection for each type of the key's members, each without a context and without the other versions."""
     if state.bodies or not state.rows.size:
         return state.bodies
     totals = state.totals.after((), state.others)

@@ -243,6 +243,8 @@ def _chunks(tree: int, entries: Iterable[Entry]) -> Building:
 
 
 class _Sorter:
+    """Sorts more entries than fit into memory. It has each sorted run staged as a tree, and merges the runs at the end."""
+
     def __init__(self) -> None:
         self._runs: list[Tree] = []
         self._last: list[Entry] = []

@@ -113,6 +113,11 @@ def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Cover
 
 
 def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_delta: bytes = b"") -> bytes:
+    """Returns the record after a delta is applied to a large collection. `encoded_delta` is the delta's bytes, if the caller
+    has them.
+
+    If the result cannot stay indexed, `generic` merges the whole states.
+    """
     encoded_delta = encoded_delta or deltas.encode_delta(delta)
     try:
         after = with_delta(state, delta, encoded_delta)
@@ -143,6 +148,9 @@ def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> Ind
 
 
 def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
+    """Merges an encoded delta into any record, and returns the result. If the record is itself a delta, the result is one
+    combined delta.
+    """
     delta = deltas.decode_delta(encoded_delta)
     if deltas.is_delta(record):
         return deltas.combine([deltas.decode_delta(record), delta])
@@ -339,6 +347,9 @@ def _next_in_order(before: Progress, delta: Delta) -> _News | None:
 
 
 def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
+    """Returns the effects of any delta, even a repeated or early one: the new progress, its changes, the versions to add, and
+    the dots to remove.
+    """
     before = state.progress
     dots = DotSet(state.progress)
     changes = delta.changes()
@@ -413,6 +424,7 @@ def _rows_after(
 
 
 def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
+    """Returns the collection's tree of removed fields after the members have changed."""
     # hot path
     removed = state.removed
     stamps: dict[bytes, bytes | None] = {}

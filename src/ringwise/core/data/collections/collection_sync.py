@@ -146,6 +146,10 @@ def progress_in(question: bytes) -> Progress:
 
 
 def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
+    """Returns one delta with the changes that the reader lacks, or None if it lacks nothing.
+
+    If the state does not remember these changes, or they are too many, the result is the whole record or a stub.
+    """
     revisions: Sequence[Revision] | None = state.revisions.missed_by(reader)
     if revisions is None and reader.includes(state.progress):
         revisions = ()
@@ -193,6 +197,7 @@ _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
 def stub(state: IndexedCollection) -> bytes:
+    """Returns the stub that stands for a large collection in a frame. It has the checksum and the progress, but no members."""
     try:
         last, text = _for_people(state)
     except PageUnreadable:

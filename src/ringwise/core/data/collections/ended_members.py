@@ -128,6 +128,9 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
+    """Returns the result of `large_sides` if the collection is so large that it needs a purge to lose many members, and
+    otherwise None.
+    """
     return large_sides(state, sieve) if needs_purge(state.totals) else None
 
 

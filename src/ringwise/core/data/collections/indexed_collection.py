@@ -383,6 +383,9 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
 
 
 def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> IndexedCollection:
+    """Builds the trees for the versions of members of the content type `role`, and returns them as a collection without a
+    context.
+    """
     rows: dict[bytes, tuple[Sibling, ...]] = {}
     for each in versions:
         name = name_of(each)

@@ -77,6 +77,9 @@ def ranges_in(question: bytes) -> AboutRanges | None:
 
 
 def is_worth_ranges(record: bytes) -> bool:
+    """Returns whether the record is a collection of at least FROM_BYTES, which owners compare range by range instead of
+    sending it whole.
+    """
     state = collection_in(record)
     return state is not None and state.encoded_size >= FROM_BYTES
 
@@ -201,6 +204,9 @@ class Reconciliation:
 
 
 def _parts(tree: Tree, low: bytes, high: bytes | None) -> list[KeyRange]:
+    """Divides the tree's keys from `low` up to `high` into at most PARTS ranges of about equal size, each with its count and
+    hash.
+    """
     upto = cache(partial(before, tree))
     start, end = upto(low)[0], upto(high)[0]
     ranks = sorted({start + part * (end - start) // PARTS for part in range(PARTS)} - {start})

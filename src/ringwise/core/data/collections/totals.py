@@ -37,6 +37,7 @@ class Totals(msgspec.Struct, gc=False):
             self.first_expiry_ms, self.last_expiry_ms = derived.expiry_at(0), derived.expiry_at(derived.size - 1)
 
     def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
+        """Returns the totals after the versions `added` have come, and the versions `removed` have gone."""
         # hot path
         checksum = self.hash
         size = self.size

@@ -227,10 +227,12 @@ def _dots_to_keep(record: bytes) -> Container[Dot]:
 
 
 def _instead(state: bytes, _result: bytes) -> bytes:
+    """Returns `state`, and discards the result so far. As a chunk, it chooses the state from which the next chunks go on."""
     return state
 
 
 def _changed(added: list[Sibling], lost: set[Sibling], head: StateHead, result: bytes) -> bytes:
+    """Returns the result so far with the versions `added`, without the versions `lost`, and with the context `head`."""
     return with_versions(as_indexed(result) or records.unpack(result), added, lost, head)
 
 

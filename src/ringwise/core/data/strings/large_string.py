@@ -54,6 +54,9 @@ class LargeString(Indexed):
 
 
 def create(head: bytes, pages: Pages, last: Revision | None = None) -> LargeString:
+    """Returns the record of a paged string, with its checksum. `head` is the record with an empty value, and `last` is its
+    newest revision.
+    """
     # hot path
     checksum = records.paged_checksum(head, pages.size, pages.hash)
     created = LargeString(b"%b%c%b%b" % (checksum, PAGED, len(head).to_bytes(4, "big"), head))

@@ -93,6 +93,7 @@ class Stream(Elements):
         return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
 
     def head(self) -> Head:
+        """Returns the stream's last id, counts and epoch. Concurrent heads are merged, and give a new epoch."""
         # hot path
         if (row := self.head_row()) is None:
             return Head(self.last_id(), self.length())
@@ -162,6 +163,9 @@ class Stream(Elements):
     def pending(
         self, group: bytes, low: Id = LEAST_ID, high: Id = GREATEST_ID, consumer: bytes | None = None
     ) -> Iterator[Sibling]:
+        """Returns an iterator over the rows of a group's pending entries with ids from `low` to `high`, of all consumers or
+        only of `consumer`.
+        """
         section = rows.section_of(rows.PENDING, group)
         if consumer is not None and (index := self._by_consumer()) is not None:
             start = rows.start_by_consumer(group, consumer)
@@ -243,6 +247,9 @@ class Stream(Elements):
         return len(group.cursors) == 1 and self._holds(group.cursors[0])
 
     def undelivered(self, group: Group) -> Iterator[Sibling]:
+        """Returns an iterator over the entries that the group has not delivered, including those that a partition has added
+        below its last id.
+        """
         start = max([each.id for each in group.cursors if self._holds(each)], default=LEAST_ID)
         found = self.after(start)
         for cursor in group.cursors:
@@ -252,6 +259,7 @@ class Stream(Elements):
 
 
 def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
+    """Returns the entries that a cursor has not passed: those with an id above `last`, and those whose dots are not in `seen`."""
     vector = seen.vector
     cloud = seen.cloud
     return (
