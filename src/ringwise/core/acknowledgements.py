@@ -30,7 +30,7 @@ class _Unsynced(NamedTuple):
 
 
 class Acknowledgements(NodeProtocol):
-    """Those of one node."""
+    """Holds this node's acknowledgements of writes back until the commit log has the writes, and then releases them."""
 
     def __init__(self, shared: SharedState, writes: WriteCoordinator, reads: ReadCoordinator, replica: Replica) -> None:
         super().__init__(shared)
@@ -43,6 +43,7 @@ class Acknowledgements(NodeProtocol):
         self._turn.on(turn_end.ACKNOWLEDGEMENTS, self._release_logged)
 
     def _release_logged(self) -> None:
+        """Releases the acknowledgements of this turn, now that the log has its writes, or queues them if they need a sync."""
         # hot path
         assert not self._journal.entries, "stored before sent"
         quorum = self._write_quorum
@@ -63,6 +64,7 @@ class Acknowledgements(NodeProtocol):
             self._acknowledge(writes, replies)
 
     def _wait_for_disk(self) -> None:
+        """Hands the writes, reads and replies that need a sync in every mode to `SyncedLog`, which calls back after that sync."""
         writes = self._write_quorum.unsynced
         reads = self._read_quorum.unsynced
         replies = self._replica.synced_replies
@@ -101,7 +103,10 @@ class Acknowledgements(NodeProtocol):
             self._refuse(*self._unsynced.popleft()[1:])
 
     def _refuse(self, writes: list[WriteBatch], replies: Replies) -> None:
-        """S3: the log has failed. This node acknowledges nothing that relies on it, and shows no value that should be synced."""
+        """Withdraws this node's votes for these writes, and sends refusals in the place of these replies (S3).
+
+        The log has failed, so this node acknowledges nothing that relies on it, and shows no value that should be synced.
+        """
         self._write_quorum.give_up_log(writes)
         for link, reply in replies:
             if isinstance(reply, ReadReply):

@@ -1,4 +1,4 @@
-"""A node as a connection sees it that has selected a bucket (T2)."""
+"""The operations of a node on one bucket, for a connection that has selected that bucket (T2)."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class BucketView:
         return getattr(self._node, name)
 
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
-        """A plain SET."""
+        """Begins a plain SET in this bucket. Without an expiry of its own, the value gets the bucket's time to live."""
         rules = self.bucket.rules
         if rules.cache_ms:
             self.recent.forget(key)
@@ -117,8 +117,11 @@ class BucketView:
             self._get(key, level, sink, index, self.bucket, about)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
-        """A write with context, content type, flags or expiry. With `if_current`, or without a context in a grouped bucket,
-        it is an update: the sink gets `updated`."""
+        """Begins a write in this bucket that may have a context, a content type, flags or an expiry.
+
+        With `if_current`, or without a context in a grouped bucket, it runs as a step, and the sink gets `updated` instead of
+        `stored`.
+        """
         if self.bucket.rules.cache_ms:
             self.recent.forget(key)
         ttl_s = self.bucket.rules.ttl_s

@@ -22,21 +22,27 @@ LOAD_HALF_LIFE_MS = 100.0
 
 
 class Budget:
-    """Of one node."""
+    """The time that one node may spend on background work, which the accounts of its jobs share."""
 
     def __init__(self) -> None:
         self._accounts: list[Account] = []
         self.load = LOAD_MAX  # This is the share of the recent time in which the event loop has worked.
 
     def note_load(self, busy_ms: float, passed_ms: float) -> None:
-        """The event loop was busy for so long since the last call, also with background work."""
+        """Updates the moving average of the event loop's load: it was busy for `busy_ms` of the last `passed_ms`.
+
+        Background work counts as busy, too.
+        """
         if passed_ms > 0:
             load = min(1.0, busy_ms / passed_ms)
             self.load = load + (self.load - load) * 0.5 ** (passed_ms / LOAD_HALF_LIFE_MS)
 
     @property
     def spare(self) -> float:
-        """1 for an idle node, and 0 for a busy one. A job that uses it makes it smaller, so the load stays below LOAD_MAX."""
+        """Returns how much time the node has to spare, from 1 if it is idle to 0 if its load has reached LOAD_MAX.
+
+        A job that uses spare time makes it smaller, so the load stays below LOAD_MAX.
+        """
         return max(0.0, 1 - self.load / LOAD_MAX)
 
     def account(self, clock_ms: Callable[[], float]) -> Account:
@@ -45,7 +51,7 @@ class Budget:
 
 
 class Account:
-    """Of one job."""
+    """The token bucket of one background job, in milliseconds. The job may work while the balance is not negative."""
 
     def __init__(self, all_accounts: list[Account], clock_ms: Callable[[], float]) -> None:
         self.extra = 0.0
@@ -66,10 +72,11 @@ class Account:
 
     @property
     def share(self) -> float:
-        """Of the time, since the last payment of any job."""
+        """Returns the share of the time that this job earns at present, including its `extra` share."""
         return self._share + self.extra
 
     def spend(self, took_ms: float) -> None:
+        """Takes `took_ms` from the balance, and divides the share of the time anew among the jobs that are in debt."""
         for each in self._all:
             each._update()
         self._balance_ms = max(-DEBT_MS_MAX, self._balance_ms - took_ms)
@@ -78,6 +85,7 @@ class Account:
             each._share = SHARE / (debtors + (each._balance_ms >= 0))
 
     def grant(self, time_ms: float, saved_ms_max: float) -> None:
+        """Adds `time_ms` to the balance, but does not raise it above `saved_ms_max`."""
         self._update()
         self._balance_ms = max(self._balance_ms, min(self._balance_ms + time_ms, saved_ms_max))
 
@@ -86,5 +94,5 @@ class Account:
 
 
 def cost_ms(keys: float, size_bytes: int = 0) -> float:
-    """Of reading so many records."""
+    """Returns the estimated milliseconds that reading so many records, of this total size, takes."""
     return max(keys * KEY_MS, size_bytes * MEBIBYTE_MS / (1024 * 1024))

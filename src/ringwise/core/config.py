@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 WHOLE_BYTES = 32 * 1024 * 1024  # of a collection that is one record, and of the members in one command
-WHOLE_BYTES_MAX = 60 * 1024 * 1024  # the same if a limit is given: they have to fit into a frame
+WHOLE_BYTES_MAX = 60 * 1024 * 1024  # No configured limit raises WHOLE_BYTES above this, because of the size of a frame.
 NO_LIMIT = 1 << 60
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """Times are milliseconds, sizes bytes."""
+    """The settings of a node's protocols. Times are in milliseconds, and sizes in bytes."""
 
     replicas: int = 3  # N, for the first topology document of a cluster
     default_level: str = ""  # empty: `quorum`, or `local_quorum` if there are several data centres
@@ -20,9 +20,8 @@ class NodeConfig:
     hedge_ms: int = 30  # then a read asks one more owner: well past the usual p99, far below the deadline
     key_bytes_max: int = 16 * 1024
     value_bytes_max: int = 16 * 1024 * 1024
-    siblings_bytes_max: int = (
-        60 * 1024 * 1024
-    )  # a write adds no sibling beyond it, because a record travels in one frame
+    # A write adds no sibling beyond this size, because a record travels in one frame.
+    siblings_bytes_max: int = 60 * 1024 * 1024
     collection_bytes_max: int = 0  # 0: none is given (`collection_limit`)
     frame_bytes_max: int = 256 * 1024  # B3: a frame takes the event loop and the link about a millisecond
     # B3: other frames wait behind a large one. So a peer gets only so many bytes of them before it answers: some milliseconds of
@@ -60,17 +59,23 @@ class NodeConfig:
     script_ms_max: int = 5_000  # of the processor
 
     def collection_limit(self, in_pages: bool) -> int:
-        """Bytes of a collection. Unless a limit is given, only the disk limits one that is stored in pages (S10)."""
+        """Returns the greatest size of a collection in bytes.
+
+        Unless a limit is configured, only the disk limits a collection that is stored `in_pages` (S10).
+        """
         if in_pages:
             return self.collection_bytes_max or NO_LIMIT
         return min(self.collection_bytes_max or WHOLE_BYTES, WHOLE_BYTES_MAX)
 
     @property
     def update_lag_ms(self) -> int:
-        """R11: an update counts as so much earlier, because a plain SET that it has not seen may be under way for so long."""
+        """Returns by how many milliseconds an update is dated back.
+
+        A plain SET that the update has not seen may be under way for so long, and has to count as later (R11).
+        """
         return min(self.request_timeout_ms, self.collect_after_ms // 2 or self.request_timeout_ms)
 
     @property
     def kept_dead_ms(self) -> int:
-        """For so long after a deletion, its tombstone is surely there (V8)."""
+        """Returns for how many milliseconds after a deletion its tombstone surely stays, or 0 if collection is off (V8)."""
         return self.collect_after_ms and self.collect_after_ms - self.update_lag_ms

@@ -30,28 +30,33 @@ from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 
 MAJORITY = 0
 ALL_OWNERS = -1
-EVERYWHERE, LOCAL, EACH = range(
-    3
-)  # scopes: all owners together, those of one data centre, or each data centre by itself
+# The scopes of a level: all owners together, those of one data centre, or each data centre by itself.
+EVERYWHERE, LOCAL, EACH = range(3)
 
 _COUNT = rb"((?:local_)?(?:one|quorum|strong)|each_quorum|all|[1-9][0-9]?)"
 _R_AND_W = re.compile(rb"(r|w)=%b(?:,(?!\1)(r|w)=%b)?" % (_COUNT, _COUNT))
 
 
 def needed(count: int, n: int) -> int:
-    """The number of owners that `count` means (a number, MAJORITY or ALL_OWNERS) if a key has `n`."""
+    """Returns how many of a key's `n` owners `count` stands for. `count` is a number, MAJORITY or ALL_OWNERS."""
     if count == MAJORITY:
         return n // 2 + 1
     return n if count == ALL_OWNERS else count
 
 
 def _count_code(count: int, scope: int) -> int:
-    """One byte. Numbers are below 100, and other scopes than EVERYWHERE have only 1 or MAJORITY."""
+    """Returns one byte that stands for an R or W together with its scope.
+
+    One byte is enough because numbers are below 100, and other scopes than EVERYWHERE have only 1 or MAJORITY.
+    """
     return (count + 100 * scope) & 0xFF
 
 
 class Level(msgspec.Struct, frozen=True):
-    """R and W are numbers of owners, MAJORITY or ALL_OWNERS."""
+    """A consistency level: `r` owners have to answer a read, and `w` to acknowledge a write.
+
+    Each is a number, MAJORITY or ALL_OWNERS.
+    """
 
     r: int
     w: int
@@ -74,7 +79,9 @@ class Level(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, text: bytes) -> "Level":
-        """The level with this name, in any letter case. Raises UnknownLevel."""
+        """Returns the level with this name, such as `quorum` or `r=1,w=3`, in any letter case. Raises UnknownLevel if there
+        is none.
+        """
         text = text.lower()
         level = LEVELS.get(text)
         if level is not None:
@@ -92,7 +99,10 @@ class Level(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, r: bytes, w: bytes) -> "Level":
-        """The level of a bucket, whose R and W are each a number or the name of a level. It is sloppy only if both are."""
+        """Returns the level that reads as `r` and writes as `w`, each of which is a number or the name of a level.
+
+        It is sloppy only if both are. Raises UnknownLevel if a name is unknown, or only one of the two is `linearizable`.
+        """
         reads, writes = (cls.parse(text if not text.isdigit() else b"r=%b,w=%b" % (text, text)) for text in (r, w))
         if reads == writes:
             return reads
@@ -116,13 +126,19 @@ class Level(msgspec.Struct, frozen=True):
 
 @lru_cache(maxsize=256)
 def without_fallbacks(level: Level) -> Level:
-    """For the writes of this node only, because it keeps its name."""
+    """Returns a copy of the level at which fallback nodes do not count.
+
+    The copy keeps the level's name, so it is only for writes that this node coordinates, and must not be forwarded.
+    """
     return msgspec.structs.replace(level, sloppy=False, code=level.code & ~(level.sloppy << 17))
 
 
 @lru_cache(maxsize=256)
 def with_sync(level: Level, n: int) -> Level:
-    """For a step that has this level, and uses a linearizable key beside others."""
+    """Returns the level for a step at `level` that uses a linearizable key beside other keys.
+
+    It needs at least a majority, and the owners answer only with what is on their disks.
+    """
     both = covering((STRONG, level), n, True)
     if level.synced or (both.r == both.w == MAJORITY and both.read_scope == both.write_scope == EVERYWHERE):
         return SYNCED
@@ -131,12 +147,18 @@ def with_sync(level: Level, n: int) -> Level:
 
 @lru_cache(maxsize=256)
 def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Level:
-    """For one step that has to keep the promises of all these levels: the first of them that does, or else the weakest one
-    with enough owners, and without fallback nodes. That one may lack `repair`, which a step does anyway (R2)."""
+    """Returns a level that keeps the promises of all `levels`, for a step that combines commands at these levels.
+
+    That is the first of them that does, or else the weakest level with enough owners and without fallback nodes. The latter
+    may lack `repair`, which a step does anyway (R2). `n` is the number of owners.
+    """
 
     def is_enough(count: int, scope: int, asked: int, asked_scope: int, is_sloppy: bool) -> bool:
-        """A majority of all owners need not meet that of a data centre. A sloppy level promises that only while the owners
-        nearby answer, and these are asked first."""
+        """Returns whether `count` owners in `scope` give all that `asked` owners in `asked_scope` promise.
+
+        A majority of all owners need not meet that of a data centre. A sloppy level promises a local majority only while the
+        owners nearby answer, and these are asked first.
+        """
         is_implied = asked == 1 or (asked_scope == LOCAL and (is_sloppy or not spans_datacenters))
         is_as_wide = is_implied or count == ALL_OWNERS or scope in (asked_scope, EACH)
         return is_as_wide and needed(count, n) >= min(needed(asked, n), n)
@@ -162,7 +184,7 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
 
 @lru_cache(maxsize=256)
 def with_majority(level: Level, n: int, spans_datacenters: bool) -> Level:
-    """Returns the level of a step that needs a majority of all owners, for a client that asks for this one."""
+    """Returns the level at which to run a step that needs a majority of all owners, if its client has asked for `level`."""
     both = covering((level, STRONG), n, spans_datacenters)
     return RAISED_QUORUM if both is STRONG and (level.sloppy or level.is_raised) else both
 
@@ -178,7 +200,8 @@ QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="quorum", sloppy=True)
 ALL = Level(r=ALL_OWNERS, w=ALL_OWNERS, repair=True, name="all")
 STRONG = Level(r=MAJORITY, w=MAJORITY, repair=True, name="strong")
 LINEARIZABLE = Level(r=MAJORITY, w=MAJORITY, repair=True, name="linearizable", linearizable=True, synced=True)
-# What a node makes of it, and of any level on a linearizable key. They mark no key, and keep the name for other nodes.
+# A node uses these for `linearizable`, and for any level on a linearizable key. They set no linearizable flag, and keep the
+# name for other nodes.
 SYNCED, SYNCED_IN_EACH = (
     Level(MAJORITY, MAJORITY, True, LINEARIZABLE.name, False, False, scope, scope, True) for scope in (EVERYWHERE, EACH)
 )

@@ -155,7 +155,11 @@ class Overtaken(UnknownOutcome):
 
 
 def as_unknown(error: Failure) -> Failure:
-    """The error for a write whose second attempt has failed, if the first one may have been applied."""
+    """Returns an UnknownOutcome in the place of the error of a write's second attempt, because the first may have been
+    applied.
+
+    An error that already says so is returned as it is.
+    """
     if error.code == UnknownOutcome.code:
         return error
     return UnknownOutcome(needed=1, acknowledged=0, detail=f"a second attempt ended with {error.code}")

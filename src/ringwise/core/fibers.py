@@ -53,7 +53,7 @@ current = cast("Callable[[], Fiber]", getcurrent)
 
 
 class Fibers:
-    """Those of one node."""
+    """Starts and resumes the fibers of one node, and keeps idle ones for reuse."""
 
     def __init__(self) -> None:
         self.waiting: dict[Fiber, None] = {}
@@ -61,7 +61,10 @@ class Fibers:
         self._maker: greenlet | None = None
 
     def start(self, work: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        """Runs work until it ends or waits. What it raises is raised here, or in the call that has resumed it."""
+        """Runs `work` on a fiber, and returns when it ends or first waits.
+
+        An exception of the work is raised here, or in the later call that has resumed the fiber.
+        """
         # hot path
         fiber = self._idle.pop() if self._idle else self._new_fiber()
         fiber.parent = getcurrent()
@@ -79,7 +82,10 @@ class Fibers:
                 self._keep(fiber)
 
     def cancel_all(self) -> None:
-        """The node has stopped. As after a crash, other nodes finish or drop the steps that it has proposed (R12)."""
+        """Ends all waiting fibers by raising Cancelled in them, because the node has stopped.
+
+        As after a crash, other nodes finish or drop the steps that it has proposed (R12).
+        """
         waiting = self.waiting
         self.waiting = {}
         for fiber in waiting:
@@ -93,7 +99,10 @@ class Fibers:
             self._idle.append(fiber)
 
     def _new_fiber(self) -> Fiber:
-        """A greenlet inherits the depth of the stack that starts it. If fibers made fibers, that would grow without end."""
+        """Returns a new fiber, which a separate greenlet has made.
+
+        A greenlet inherits the depth of the stack that starts it. If fibers made fibers, that depth would grow without end.
+        """
         maker = self._maker = self._maker or greenlet(_make_fibers)
         maker.parent, made = getcurrent(), list[Fiber]()
         maker.switch(made)
@@ -130,7 +139,7 @@ class Future:
                 fiber.fibers.resume(fiber)
 
     def get(self) -> Any:
-        """Waits for the outcome, and raises it if it is a Failure."""
+        """Suspends the present fiber until the outcome is set, and returns it. An outcome that is a Failure is raised instead."""
         # hot path
         if self._outcome is _PENDING:
             fiber = self._fiber = current()
@@ -157,7 +166,10 @@ def _wait_watched(fiber: Fiber) -> None:
 
 
 def wait(request: Callable[[Callable[..., None]], object]) -> Any:
-    """Makes a request that takes a callback, and returns what this gets. A Failure is raised. The request never pauses."""
+    """Calls `request` with a callback, suspends the fiber until that is called, and returns the callback's argument.
+
+    An argument that is a Failure is raised instead. `request` itself runs without pauses between time slices.
+    """
     future = Future()
     fiber = current()
     slices = fiber.slices
@@ -175,7 +187,11 @@ def wait_for_each(
     at_once: int,
     until_failure: bool = False,
 ) -> dict[K, Any]:
-    """Makes a request for each item, so many `at_once`, and returns their outcomes. A Failure is one of these."""
+    """Calls `request` with each item and a callback, `at_once` items at a time, and returns the outcomes by item.
+
+    The fiber waits meanwhile. A Failure is returned as an outcome, and not raised. With `until_failure`, the first Failure
+    ends the wait.
+    """
     outcomes: dict[K, Any] = {}
     left = iter(items)
     has_failed = False

@@ -27,7 +27,7 @@ _Element: TypeAlias = list[int]  # the bytes that it matches: where each range o
 
 @lru_cache(maxsize=256)  # a scan sends the same pattern with each page
 def matcher(pattern: bytes) -> Matches:
-    """A function that is true for the keys that match. The pattern has at most PATTERN_BYTES_MAX bytes."""
+    """Returns a function that is true for the keys that match a Redis pattern of at most PATTERN_BYTES_MAX bytes."""
     runs = _runs(pattern)
     if len(pattern) > EXPRESSION_BYTES_MAX or any(len(run) > RUN_MAX for run in runs[1:]):
         return _automaton(runs)
@@ -42,7 +42,10 @@ def _expression(element: _Element) -> bytes:
 
 
 def _automaton(runs: list[list[_Element]]) -> Matches:
-    """Bit n of a state says that the first n elements match the key so far."""
+    """Returns a Shift-And automaton that matches keys against a pattern, given as the runs between its stars.
+
+    Bit n of its state says that the first n elements match the key so far.
+    """
     edges = [0] * 257
     stars = 0
     bit = 1
@@ -64,7 +67,7 @@ def _reaches(by_byte: list[int], stars: int, goal: int, key: bytes) -> int:
 
 
 def _runs(pattern: bytes) -> list[list[_Element]]:
-    """The pattern, cut at its stars."""
+    """Splits a pattern at its stars, and returns the elements of each part. An element matches one byte."""
     runs: list[list[_Element]] = [[]]
     at = 0
     while at < len(pattern):
@@ -86,7 +89,7 @@ def _runs(pattern: bytes) -> list[list[_Element]]:
 
 
 def _class(pattern: bytes, at: int) -> tuple[_Element, int]:
-    """A class, and the position behind it; `at` is behind its opening bracket."""
+    """Parses a class such as [a-z], whose opening bracket is just before `at`. Returns it, and the position behind it."""
     negated = pattern.startswith(b"^", at)
     at += negated
     members = 0  # a bit for each byte

@@ -23,20 +23,21 @@ _BURST = 1 << 22  # so many writes may a key be ahead of that count
 
 
 def stamp_at(wall_ms: int) -> int:
-    """The smallest stamp of a millisecond."""
+    """Returns the smallest stamp of a wall-clock millisecond."""
     return wall_ms << LOGICAL_BITS
 
 
 def wall_of(stamp: int) -> int:
-    """The wall-clock milliseconds of a stamp."""
+    """Returns the wall-clock time of a stamp, in milliseconds."""
     return stamp >> LOGICAL_BITS
 
 
 def stamp_above(greatest: int, stamp: int) -> int:
-    """The stamp for a write at the time of `stamp`, to a key that has the stamp `greatest`.
+    """Returns the stamp for a new write to a key whose greatest stamp is `greatest`: `stamp` if that is greater, else one
+    above.
 
-    If the key is from the future, the low bits of the result count the milliseconds of the wall clock. So of two writes that do
-    not know of each other, the later one still wins, while the wall clock catches up with the key.
+    If the key is from the future, the low bits of the result count the milliseconds of the wall clock. So of two writes that
+    do not know of each other, the later one still wins, while the wall clock catches up with the key.
     """
     if stamp > greatest:
         return stamp
@@ -57,7 +58,9 @@ class HybridClock:
         self._peak = 0  # the greatest stamp from the future that this clock has had or issued
 
     def next(self, wall_ms: int) -> int:
-        """A new stamp: that of the wall clock if it has advanced, or else the next one."""
+        """Returns a new stamp: that of the wall clock if this is greater than the last stamp, and otherwise the last stamp
+        plus one.
+        """
         stamp = wall_ms << LOGICAL_BITS
         if stamp <= self.last:
             stamp = self.last + 1
@@ -65,7 +68,11 @@ class HybridClock:
         return stamp
 
     def advance(self, wall_ms: int, logical: int = 0) -> None:
-        """Follows the wall clock, also if it was set back by much."""
+        """Moves the clock forward to the wall clock. If the wall clock is more than `max_offset_ms` behind, it moves the
+        clock back.
+
+        `logical` is the fraction of the millisecond, in 65,536ths.
+        """
         # hot path
         stamp = (wall_ms << LOGICAL_BITS) + logical
         if stamp > self.last:
@@ -74,20 +81,27 @@ class HybridClock:
             self.rewind(wall_ms)
 
     def issue(self) -> int:
-        """The stamp of a write in this turn. The one before it is left for the result of a merge function (V6)."""
+        """Returns a new stamp for a write, two above the last one. The stamp between is left for the result of a merge
+        function (V6).
+        """
         # hot path
         self.last = stamp = self.last + 2
         return stamp
 
     def next_us(self, wall_ms: int) -> int:
-        """The time in microseconds since 1970. It is later than all that this clock has told, and than those of the clocks whose
-        stamps it has seen."""
+        """Returns the present time in microseconds since 1970, and advances the clock past it.
+
+        The time is later than all that this clock has returned, and than those of the clocks whose stamps it has seen.
+        """
         time_us = -(-max(self.last, stamp_at(wall_ms)) * 1000 >> LOGICAL_BITS)  # rounded up
         self.last = stamp_at(time_us) // 1000 + 1
         return time_us
 
     def observe(self, stamp: int, wall_ms: int) -> None:
-        """Advances the clock past a stamp of another node or client, or raises StampTooFar."""
+        """Advances the clock past a stamp of another node or a client.
+
+        Raises StampTooFar if the stamp is more than `max_offset_ms` ahead of the wall clock.
+        """
         ahead_ms = (stamp >> LOGICAL_BITS) - wall_ms
         if ahead_ms > self.max_offset_ms:
             raise StampTooFar(ahead_ms, self.max_offset_ms)
@@ -95,23 +109,25 @@ class HybridClock:
             self.last = stamp
 
     def is_far(self, stamp: int, wall_ms: int) -> bool:
-        """Whether a stamp is from the future."""
+        """Returns whether a stamp is from the future: more than `max_offset_ms` ahead of the wall clock."""
         return (stamp >> LOGICAL_BITS) - wall_ms > self.max_offset_ms
 
     def follow(self, stamp: int, wall_ms: int) -> None:
-        """Advances the clock past a stamp that a member has stored, unless it is from the future."""
+        """Advances the clock past a stamp that a member has stored. A stamp more than `max_offset_ms` ahead is ignored."""
         if stamp > self.last and not self.is_far(stamp, wall_ms):
             self.last = stamp
 
     def after(self, stamp: int) -> int:
-        """A new stamp that is greater than `stamp`, which was observed before."""
+        """Returns a new stamp that is greater than `stamp` and than all earlier ones. `stamp` must have been checked by
+        `observe`.
+        """
         if stamp > self.last:
             self.last = stamp
         self.last += 1
         return self.last
 
     def rewind(self, wall_ms: int) -> None:
-        """Returns to the wall clock, which was set back. Frames from before are now refused as from the future."""
+        """Sets this clock back to the wall clock, which was set back. Frames from before are now refused as from the future."""
         self._peak = max(self._peak, self.last)
         self.last = stamp_at(wall_ms)
         self.floor = min(self.floor, self.last)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 PAUSE_MS = 1_000.0
-KEYS_MAX = 10_000  # that are remembered; one more, and all are forgotten
+KEYS_MAX = 10_000  # So many keys are remembered. With one more, all are forgotten.
 
 
 class KeyRateLimit:
@@ -13,7 +13,7 @@ class KeyRateLimit:
         self._next_ms: dict[bytes, float] = {}  # when the action is allowed again
 
     def allows(self, key: bytes, now_ms: float) -> bool:
-        """Whether the action may run now. If so, the next second begins."""
+        """Returns whether the action may run for this key now. If so, it is not allowed again for one second."""
         if now_ms < self._next_ms.get(key, 0.0):
             return False
         if len(self._next_ms) >= KEYS_MAX:

@@ -34,7 +34,10 @@ def is_in_slices() -> bool:
 
 
 def pause() -> None:
-    """For work that knows that it is long: others come first if its slice is used up."""
+    """Marks the present work as long, and lets other work run first if its time slice is used up.
+
+    Outside `Slices.run`, it does nothing.
+    """
     if is_in_slices():
         fiber = current()
         fiber.is_long = True
@@ -42,7 +45,11 @@ def pause() -> None:
 
 
 def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
-    """For work that blocks or cannot pause, and touches only what never changes. In slices, it waits for a worker to do it."""
+    """Returns the result of `work`. Within `Slices.run`, a worker thread runs it while the fiber waits; elsewhere it runs
+    directly.
+
+    It is meant for work that blocks or cannot pause. The work may touch only what never changes.
+    """
     if not is_in_slices():
         return work()
     outcomes: list[T | Exception] = []
@@ -60,7 +67,10 @@ def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
 
 
 def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
-    """Divides long work: PACED_AT_ONCE or so many items at a time, with a `pause` in between. Each part has to be used up."""
+    """Yields the items in parts of `at_once`, by default PACED_AT_ONCE, and lets other work run between two parts.
+
+    Each part has to be used up before the next one is taken.
+    """
     left = iter(items)
     count = at_once or PACED_AT_ONCE
     yield islice(left, count)
@@ -70,18 +80,21 @@ def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
 
 
 def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
-    """The items of all `parts`."""
+    """Returns an iterator over the items that lets other work run after every `at_once` of them, by default PACED_AT_ONCE."""
     return chain.from_iterable(parts(items, at_once))
 
 
 def paced_if_many(items: Collection[T]) -> Iterable[T]:
-    """The same, at no cost for a few."""
+    """Returns the items as they are if they are few, and otherwise an iterator that lets other work run from time to time."""
     # hot path
     return paced(items) if len(items) > PACED_AT_ONCE else items
 
 
 class Slices:
-    """Those of one node. Without a clock, no slice ever ends: simulated time stands still."""
+    """Runs the long work of one node in time slices, between which the node serves other clients.
+
+    Without a clock, no slice ever ends: simulated time stands still.
+    """
 
     in_worker: Callable[..., None]  # `RecordLoader.read_pages`
 
@@ -90,10 +103,13 @@ class Slices:
         self._new: deque[Work] = deque()  # these resume work that has paused once
         self._under_way: deque[Work] = deque()
         self._left_ms = SLICE_MS  # of the present slice
-        self.wanted = Signal()  # `go_on` is, for a slice or for new time
+        self.wanted = Signal()  # asks for `go_on`, to resume paused work or to refill the time
 
     def run(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Lets the work pause. Afterwards, `is_long` of its fiber tells whether it has come to a pause."""
+        """Runs `work` on the present fiber, allows it to pause between time slices, and returns its result.
+
+        Afterwards, `is_long` of the fiber tells whether the work has come to a pause.
+        """
         # hot path
         fiber = current()
         if fiber.slices is not None:
@@ -112,7 +128,7 @@ class Slices:
                     self.wanted.notify()
 
     def check(self) -> None:
-        """Within `run`, for work whose length only the clock can tell: pauses if the time is used up."""
+        """Suspends the present fiber until its next time slice, if this one is used up. Call it only within `run`."""
         # hot path
         fiber = current()
         now_ms = self.clock_ms()
@@ -126,7 +142,7 @@ class Slices:
             fiber.since_ms = self.clock_ms()
 
     def later(self, work: Work) -> None:
-        """Calls it with the next slices."""
+        """Queues `work` to be called when the next time slices are given out."""
         self._enqueue(1, work)
 
     def _enqueue(self, pauses: int, resume: Work) -> None:
@@ -139,7 +155,10 @@ class Slices:
         self.wanted.notify()
 
     def go_on(self) -> float:
-        """Work that has paused once comes first, because it may be short, and only have found the time used up."""
+        """Gives the paused work its next time slices. Returns SOON if some is still paused, and otherwise infinity.
+
+        Work that has paused only once comes first, because it may be short, and only have found the time used up.
+        """
         for queue in (self._new, self._under_way) if self._new or self._under_way else ():
             end_ms = self.clock_ms() + SLICE_MS
             slice_ms = max(FIRST_SLICE_MS_MIN, SLICE_MS / len(queue)) if queue and queue is self._new else SLICE_MS

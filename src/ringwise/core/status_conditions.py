@@ -29,12 +29,14 @@ class Condition(NamedTuple):
 
     @property
     def text(self) -> str:
-        """Message and remedy in one line."""
+        """Returns the message and the remedy as one line."""
         return " ".join(f"{self.message} / {self.remedy}".split())
 
 
 class Conditions:
-    """The conditions and notes of one node. `changed` tells of every change of a condition."""
+    """The faults of one node that need an operator (*conditions*), and its notes. `changed` tells of every change of a
+    condition.
+    """
 
     def __init__(self) -> None:
         self.changed = Signal()
@@ -54,7 +56,7 @@ class Conditions:
             self.changed.notify()
 
     def all(self) -> list[Condition]:
-        """In the order in which they appeared."""
+        """Returns all conditions that are set, in the order in which they appeared."""
         return list(self._by_name.values())
 
     def set_note(self, name: str, text: str) -> None:

@@ -29,7 +29,7 @@ SOON = 0.0  # as a deadline: in the next run. Infinity: not until the timer is s
 
 
 class Timers:
-    """All times are those of the monotonic clock."""
+    """The queue of all timers of a node. All times are milliseconds of the monotonic clock."""
 
     def __init__(self, now: TurnClock) -> None:
         self.now = now
@@ -39,14 +39,20 @@ class Timers:
         self._lasting: list[Timer] = []
 
     def add(self, call: Callable[[], float], *signals: Signal) -> Timer:
-        """A timer that lasts as long as the node. It is due at once, and after each of the signals."""
+        """Returns a new timer for `call` that lasts as long as the node. It is due at once, and after each of the signals.
+
+        `call` returns the time at which it wants to run next.
+        """
         self._keep(timer := Timer(self, call), signals)
         return timer
 
     def watch(
         self, table: dict[K, V], first_ms: float, check: Callable[[V], float], *signals: Signal
     ) -> Deadlines[K, V]:
-        """`check` gets each value that stays in the table for `first_ms`, and returns when it wants that one again."""
+        """Returns a timer that calls `check` for each value that is still in the table about `first_ms` after it was added.
+
+        `check` returns the time at which it wants that value again. Whoever adds a value has to call the timer's `note_new`.
+        """
         self._keep(deadlines := Deadlines(self, table, first_ms, check), signals)
         return deadlines
 
@@ -66,12 +72,16 @@ class Timers:
         Timer(self, once).after(delay_ms)
 
     def wake_all(self) -> None:
-        """For what most protocols depend on: the topology, which peers are up, the clocks and the length of timeouts."""
+        """Makes all lasting timers due in the next run.
+
+        Call it when something changes that most protocols depend on: the topology, which peers are up, the clocks or the
+        length of timeouts.
+        """
         for timer in self._lasting:
             timer.wake()
 
     def first(self, *times_ms: float) -> float:
-        """The earliest of these times that has not passed; infinity if all have."""
+        """Returns the earliest of these times that has not passed, or infinity if all have."""
         return min((each for each in times_ms if each >= self.now.now_ms), default=inf)
 
     def enqueue(self, timer: Timer) -> None:
@@ -105,7 +115,10 @@ class Timers:
             self.enqueue(timer)
 
     def forgotten(self, effects: Callable[[], object]) -> list[str]:
-        """For the simulator: runs the timers that are not set. Names those that find a deadline, or change the `effects`."""
+        """Runs the timers that are not set, and returns the names of those that had work, which should have set them.
+
+        A timer had work if it returns a deadline, or changes the result of `effects`. The simulator uses this as a check.
+        """
         names = []
         for timer in self._lasting:
             if not timer.is_set:
@@ -117,7 +130,10 @@ class Timers:
 
 
 class Timer:
-    """Setting it never puts it off: it keeps the earlier of two deadlines."""
+    """Calls a function at a deadline, and takes the function's result as its next deadline.
+
+    Setting a timer never puts it off: it keeps the earlier of two deadlines.
+    """
 
     __slots__ = ("_now", "_timers", "call", "due_ms", "is_set", "name", "rank")
 
@@ -140,20 +156,21 @@ class Timer:
         self.at(self._now.now_ms + delay_ms)
 
     def wake(self) -> None:
-        """Something that it depends on has changed."""
+        """Makes the timer due in the next run, because something that it depends on has changed."""
         self.at(SOON)
 
     def run(self) -> None:
-        """Calls its function now."""
+        """Calls the timer's function now, and sets the timer to the time that it returns."""
         self.due_ms = inf
         self.is_set = False
         self.at(self.call())
 
 
 class Deadlines(Timer, Generic[K, V]):
-    """The timer of a table. Most entries leave before it runs, and cost it nothing. The others get a deadline of their own.
+    """A timer that checks the entries of a table, such as unanswered requests, when each is due.
 
-    New entries are found at the end of the table. So a value that has left must not come back under the same key.
+    Most entries leave before it runs, and cost it nothing. The others get a deadline of their own. New entries are found at
+    the end of the table, so a value that has left must not come back under the same key.
     """
 
     __slots__ = ("_check", "_first_ms", "_known", "_queue", "_table", "has_new")
@@ -169,14 +186,14 @@ class Deadlines(Timer, Generic[K, V]):
         self.has_new = False
 
     def note_new(self) -> None:
-        """The table has got an entry."""
+        """Sets the timer for the first check of an entry that was just added to the table."""
         # hot path
         if not self.has_new:
             self.has_new = True
             self.after(self._first_ms)
 
     def wake(self) -> None:
-        """All entries are checked in the next run."""
+        """Has all entries of the table checked in the next run."""
         self._known = {}
         self._queue = []
         if self._table:
@@ -208,7 +225,7 @@ class Deadlines(Timer, Generic[K, V]):
 
 
 class Signal:
-    """The code that changes a condition notifies its signal, and need not know which timers wait for it."""
+    """Wakes the timers that wait for a condition. The code that changes the condition calls `notify`, and need not know them."""
 
     def __init__(self) -> None:
         self.timers: list[Timer] = []

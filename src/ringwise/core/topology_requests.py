@@ -90,7 +90,10 @@ class _Pending(NamedTuple):
 
 
 class TopologyRequests(NodeProtocol):
-    """The requests that are under way. Each `done` is called once."""
+    """Proposes the changes of the topology that clients ask for, such as a flush or the removal of a member.
+
+    Each method calls its `done` once, with the result or a Failure.
+    """
 
     def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming) -> None:
         super().__init__(shared)
@@ -121,7 +124,7 @@ class TopologyRequests(NodeProtocol):
     def _flush(
         self, done: Callable[[Failure | None], None], change: Change, slots: range, is_abandoned: Callable[[], bool]
     ) -> None:
-        """`slots`: those whose owners have to know of it before the client hears that the keys are gone."""
+        """Proposes a flush, and calls `done` with None once a majority of the owners of each of the `slots` knows of it."""
         if self._flushes >= FLUSHES_MAX:
             done(Overloaded("flush", FLUSHES_MAX))
             return
@@ -149,7 +152,10 @@ class TopologyRequests(NodeProtocol):
         self._propose(change_in_time, decided, answer, FlushNotAgreed, deadline_ms)
 
     def change_buckets(self, change: Change, done: Callable[[Document | Failure], None]) -> None:
-        """Creates, changes or drops a bucket."""
+        """Proposes a change that creates, alters or drops a bucket.
+
+        `done` gets the new document when all members that are up have it, or after BUCKET_WAIT_MS.
+        """
 
         def decided(document: Document) -> None:
             answer = partial(done, document)
@@ -210,7 +216,7 @@ class TopologyRequests(NodeProtocol):
         self._store.compute(partial(regroup, document), planned)
 
     def set_pace(self, keys_per_s: int, done: Callable[[Document | Failure], None]) -> None:
-        """Limits how fast nodes copy slots. 0: as their settings say."""
+        """Limits how many keys a second the nodes copy when slots move. With 0, each node follows its own settings."""
         self._propose(lambda newest: set_pace(newest, keys_per_s), done, done)
 
     def set_healing(self, delay_s: int, done: Callable[[Document | Failure], None]) -> None:
@@ -250,9 +256,10 @@ class TopologyRequests(NodeProtocol):
         done: Callable[[Document | Failure], None],
         drop: Collection[str] = (),
     ) -> None:
-        """Removes all members of data centres that are down for good.
+        """Removes all members of the named data centres, which have to be down for good.
 
-        `force`: also if too few voters are left (T7). `drop`: the buckets that have keys without a copy elsewhere.
+        With `force`, it does so even if too few voters are left to agree (T7). `drop` names the buckets that have keys
+        without a copy elsewhere.
         """
         document = self._topology.document
         members = self._topology.members.values()
@@ -274,7 +281,10 @@ class TopologyRequests(NodeProtocol):
             self._impose(change, done)
 
     def recover(self, names: Collection[str], done: Callable[[Document | Failure], None]) -> None:
-        """Goes on without the members that are down, however many they are (T8). `names` must be exactly these."""
+        """Changes the topology to go on without the members that are down, even if these are a majority (T8).
+
+        It refuses unless `names` has exactly the members that are down.
+        """
         document = self._topology.document
         down = {member.name: node for node, member in self._topology.members.items() if not self._peers.is_up(node)}
         change = partial(recover, lost=set(down.values()))
@@ -300,7 +310,10 @@ class TopologyRequests(NodeProtocol):
     def _change_members(
         self, change: Change, decided: Callable[[Document], None], failed: Callable[[Failure], None]
     ) -> None:
-        """Without a majority, any other advice would lead nowhere. So that is said first, and at once."""
+        """Proposes a change of the members, or fails at once with VotersDown if no majority of the voters is up.
+
+        Without a majority, any other advice would lead nowhere, so that is said first.
+        """
         document = self._topology.document
         if document is not None and self._paxos.voters_up < document.majority():
             failed(VotersDown(document.majority(), self._paxos.voters_up))
@@ -349,7 +362,7 @@ class TopologyRequests(NodeProtocol):
         self._timer.wake()
 
     def _answer(self) -> None:
-        """At the end of a turn, when this node's own document is on disk: answers the clients whose wait is over."""
+        """Answers the requests whose document enough nodes have, or whose deadline has passed. It runs at the end of a turn."""
         pending = self._pending
         self._pending = []
         for request in pending:
@@ -363,7 +376,7 @@ class TopologyRequests(NodeProtocol):
             self._turn.next |= turn_end.TOPOLOGY_REQUESTS
 
     def _ask_members(self) -> float:
-        """Asks the members whose document is not known to be new enough."""
+        """Asks for the epochs of the members that may lack a document that a request waits for. Returns when to ask again."""
         if self._pending:
             newest = max(request.epoch for request in self._pending)
             behind = [node for node in self._topology.members if not self._paxos.has_document(node, newest)]
@@ -371,15 +384,21 @@ class TopologyRequests(NodeProtocol):
         return SOON if self._pending else inf
 
     def _known_to_all(self, epoch: int) -> bool:
-        """All members that are up have a document of this epoch."""
+        """Returns whether all members that are up have the document of this epoch, or a later one."""
         return all(self._paxos.has_document(node, epoch) for node in self._topology.members if self._peers.is_up(node))
 
     def _known_to_owners(self, slots: range, epoch: int) -> bool:
-        """A majority of the owners of each of these slots has it, in each data centre."""
+        """Returns whether a majority of the owners of each of these slots, in each data centre, has the document of this
+        epoch.
+        """
         return not self._lacking(slots, epoch)[0]
 
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
-        """The number of owners that need this epoch, and that have it, for the slots that lack most. (0, 0): none lacks any."""
+        """Returns how many owners need the document of this epoch and how many have it, for the owners furthest from a
+        majority.
+
+        Returns (0, 0) if a majority has it for each of the slots, in each data centre.
+        """
         worst = 0, 0
         for number in sorted(self._topology.set_sizes(slots)):
             for part in self._topology.in_scope(number, EACH).groups:

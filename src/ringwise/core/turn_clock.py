@@ -27,13 +27,15 @@ DELAY_HALF_LIFE_MS = 3_000.0  # of the time in which the node runs
 SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
 SLOW_FROM = 1.2  # while a slow node waits for answers, it runs its timers often, to see how slow it is
 SLEEP_MS_MAX = 100.0  # between two runs of the timers, so that a node can tell a pause from idleness
-RESUMING_MS = (
-    250.0  # after a pause: enough to read the answers that wait, and to get those to the frames that were not sent
-)
+# After a pause, this is enough time to read the answers that wait, and to get those to the frames that were not sent.
+RESUMING_MS = 250.0
 
 
 class TurnClock:
-    """`wall_ms`: milliseconds since 1970, for stamps and expiry. `now_ms`: monotonic, for deadlines."""
+    """The time of the present turn, and what the node knows of its own slowness and of clock skew.
+
+    `wall_ms` has the milliseconds since 1970, for stamps and expiry. `now_ms` is monotonic, for deadlines.
+    """
 
     __slots__ = (
         "_gap",
@@ -85,7 +87,10 @@ class TurnClock:
         self._majority_offset_ms = 0.0  # by the clocks of the others, while this one is wrong
 
     def begin(self, machine_ms: int, now_ms: float) -> float:
-        """Begins a turn. Returns the machine's time minus the monotonic time."""
+        """Sets the times of a new turn from the machine's wall clock and the monotonic clock, and returns their difference.
+
+        `wall_ms` does not follow the machine's clock if that is skewed, or has jumped forwards by more than `jump_max_ms`.
+        """
         # hot path
         self.machine_ms = machine_ms
         self.now_ms = now_ms
@@ -105,11 +110,11 @@ class TurnClock:
         return offset_ms
 
     def was_paused_since(self, since_ms: float, for_ms: float) -> bool:
-        """Whether its timers have not run for so long."""
+        """Returns whether the node's timers have stood still for more than `for_ms` at a stretch since `since_ms`."""
         return any(end - max(start, since_ms) > for_ms for start, end in (self._gap, (self._ran_ms, self.now_ms)))
 
     def note_delay(self, delay_ms: float) -> None:
-        """The timers run so long after they were due."""
+        """Notes that the timers run `delay_ms` after they were due, and updates the node's `slowness` from that."""
         if self.now_ms - self._ran_ms > 2 * self.sleep_ms_max:
             self._gap = self._ran_ms, self.now_ms
         since_ms = min(self.now_ms - self._ran_ms, max(DELAY_MS_USUAL, self._slept_ms))
@@ -120,7 +125,10 @@ class TurnClock:
             self._was_paused, self._resumed_ms = False, self.now_ms
 
     def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
-        """Notes the slowness of a peer that is at long work. It counts until that peer's next word is overdue."""
+        """Notes the factor by which a peer at long work prolongs its timeouts, so that this node waits as long for answers.
+
+        The factor counts until that peer's next message is overdue.
+        """
         slowness = min(SLOWNESS_MAX, slowness)
         earlier, until_ms = self._peer_slowness
         if slowness >= earlier or until_ms <= self.now_ms + slowness * timeout_ms:
@@ -133,13 +141,15 @@ class TurnClock:
         return slowness if slowness > self.slowness and self.now_ms < until_ms else self.slowness
 
     def choose_sleep_ms(self, *, awaits_answers: bool) -> float:
-        """How long the timers may rest after this run. If idle nodes watched their slowness closely, many of them on one
-        machine would keep each other slow."""
+        """Returns how long the timers may rest after this run: not at all if the node is slow and awaits answers.
+
+        If idle nodes watched their slowness as closely, many of them on one machine would keep each other slow.
+        """
         self._slept_ms = 0.0 if awaits_answers and self.slowness > SLOW_FROM else self.sleep_ms_max
         return self._slept_ms
 
     def note_pause(self) -> None:
-        """The next run of the timers ends a pause that `slowness` does not make up for, whatever its delay says."""
+        """Makes the next run of the timers count as the end of a pause too long for `slowness`, whatever its delay is."""
         self._was_paused = True
 
     def note_standstill(self, ended_ms: float, old_input_until_ms: float) -> None:
@@ -149,37 +159,44 @@ class TurnClock:
 
     @property
     def is_resuming(self) -> bool:
-        """Whether the silence of a peer may only be this node's own pause (R6)."""
+        """Returns whether this node has just come out of a pause, so that the silence of a peer may be due to that pause (R6)."""
         return self.now_ms < self._resumed_ms + RESUMING_MS
 
     @property
     def certain_ms(self) -> int:
-        """A time that has come by the clocks of all members."""
+        """Returns the latest wall-clock time that the clocks of all members have reached: `wall_ms` minus the uncertainty."""
         return self.wall_ms - self.uncertainty_ms
 
     @property
     def slowest_ms(self) -> int:
-        """A time that has come on all clocks, also on those that were slow, and were set right since."""
+        """Returns a wall-clock time that all clocks have reached, even those that were once slow, had they not been set right."""
         return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
 
     def lag_ms(self, written_ms: int) -> int:
-        """How far a clock that computed an expiry at this time may be behind, if it had not been set since."""
+        """Returns how far behind a clock may be that computed an expiry at the time `written_ms`, had it not been set since."""
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
     def skewed(self, right_ms: float, skew_ms: float) -> None:
-        """The machine's clock is `skew_ms` ahead. `right_ms` is the right time minus the monotonic time."""
+        """Makes the node go by the time of the majority, because its machine's clock is `skew_ms` ahead, or behind if
+        negative.
+
+        `right_ms` is the right time minus the monotonic time.
+        """
         self._majority_offset_ms, self.skew_ms, self.jumped = right_ms, round(skew_ms), False
         self.begin(self.machine_ms, self.now_ms)
 
     def right(self) -> None:
-        """The machine's clock is right again."""
+        """Makes the node go by its machine's clock again, which has turned out to be right."""
         self.skew_ms = 0
         self._offset_ms = None
         self._greatest_offset_ms = -inf
         self.begin(self.machine_ms, self.now_ms)
 
     def confirm(self, wall_ms: int, offset_max_ms: int) -> bool:
-        """Another member's clock says `wall_ms`. If the machine's clock agrees, its jump is believed, and True is returned."""
+        """Accepts an ignored jump of the machine's clock, if another member's time `wall_ms` is within `offset_max_ms` of it.
+
+        Returns whether it has accepted a jump.
+        """
         if not self.jumped or abs(self.machine_ms - wall_ms) > offset_max_ms:
             return False
         self._offset_ms = None

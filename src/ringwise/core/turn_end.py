@@ -45,7 +45,10 @@ WITHIN_A_TURN = WAITERS - 1  # a long turn runs these from time to time
 
 
 class TurnEnd:
-    """Sets of phases are bits, because hot paths add to them."""
+    """Runs the phases at the end of a turn that protocols have asked for, in a fixed order.
+
+    A set of phases is an integer with one bit for each, because hot paths add to it.
+    """
 
     __slots__ = ("_calls", "asked", "next")
 
@@ -59,7 +62,7 @@ class TurnEnd:
         self._calls[phase] = call
 
     def run(self, phases: int = ALL) -> None:
-        """Until none of these is asked for."""
+        """Runs those of the `phases` that are asked for, always the earliest first, until none of them is asked for any more."""
         # hot path
         if self.next:
             self.asked = self.asked | self.next

@@ -25,7 +25,7 @@ BYTES_PER_MS = 50_000  # that a bucket is taken to grow meanwhile
 
 
 class Quotas(NodeProtocol):
-    """Sets `is_full` of the buckets, by their quotas and by what full_disks.py finds."""
+    """Marks a bucket as full, so that it refuses growth, when it has reached its quota or its owners' disks are full."""
 
     def __init__(self, shared: SharedState, counter: KeyCounter) -> None:
         super().__init__(shared)
@@ -40,7 +40,7 @@ class Quotas(NodeProtocol):
         self._timer = self._timers.add(self._count_next)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """A bucket that was flushed, or has another quota, has room until it is counted."""
+        """Takes the quotas from a new topology. A bucket that was flushed, or has another quota, has room until it is counted."""
         before = self._limits
         self._limits = {each: (each.prefix, each.rules.quota_mb) for each in self._buckets if each.rules.quota_mb}
         same = {each for each, limit in self._limits.items() if before.get(each) == limit}
@@ -51,6 +51,7 @@ class Quotas(NodeProtocol):
             self._set(bucket, False)
 
     def _count_next(self) -> float:
+        """Begins to count the buckets that are due, if this node is the first live member. Returns when to run again."""
         topology = self._topology
         now_ms = self._now.now_ms
         if not (
@@ -69,7 +70,10 @@ class Quotas(NodeProtocol):
         return self._next_ms
 
     def _counted(self, bucket: Bucket, limit: tuple[bytes, int], counts: Counts | None) -> None:
-        """Without a count of all slots, the bucket stays as it is."""
+        """Decides from a count whether a bucket is over its quota, tells the other members, and schedules the next count.
+
+        `counts` is None if some slots could not be counted. Then the bucket stays as it is.
+        """
         if self._limits.get(bucket) != limit:
             return
         room_bytes = (limit[1] << 20) - counts.size_bytes if counts is not None else 0
@@ -86,7 +90,7 @@ class Quotas(NodeProtocol):
             self._set(bucket, message.is_full)
 
     def set_lacking_disk(self, buckets: set[Bucket]) -> None:
-        """From now on, exactly these buckets refuse growth for lack of disk space (S12)."""
+        """Makes exactly these buckets refuse growth for lack of disk space (S12)."""
         if buckets != self._lacking_disk:
             self._lacking_disk = buckets
             self._apply()

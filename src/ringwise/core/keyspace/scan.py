@@ -59,8 +59,11 @@ SAME_POSITION_READS = 256
 
 
 class Page(NamedTuple):
-    """`cursor` is that of the next page, 0 after the last one. `found` has the keys that exist, with records or outlines,
-    or perhaps with b"" if only names were asked for."""
+    """One page of a scan.
+
+    `cursor` is that of the next page, or 0 after the last one. `found` has the keys that exist, each with its record or
+    outline, or perhaps with b"" if only names were asked for.
+    """
 
     cursor: int
     found: list[tuple[bytes, bytes]]
@@ -100,8 +103,10 @@ class ScanCoordinator(NodeProtocol):
         names_only: bool = False,
         pattern: bytes = EVERY_KEY,
     ) -> None:
-        """Makes the page at a cursor, from about `count` keys, which may be deleted or not match the pattern.
-        Calls `done` once, now or later."""
+        """Makes the page of a scan that begins at `cursor`, and calls `done` once, now or later, with the page or a Failure.
+
+        It looks at about `count` keys. The page leaves out those that are deleted or do not match the pattern.
+        """
         if self._forming.holds_reads:
             again = partial(self.scan, cursor, count, level, done, bucket, names_only, pattern)
             self._forming.wait(again, Then(lambda _record: None, done), 0)
@@ -129,7 +134,7 @@ class ScanCoordinator(NodeProtocol):
 
 
 class _NameFinder(NodeProtocol):
-    """Finds the names for one page. Mostly, this takes one round."""
+    """Asks the owners which keys they have for one page of a scan. Mostly, this takes one round."""
 
     def __init__(self, shared: SharedState, job: Job, query: _Query, lister: KeyLister, rotation: int) -> None:
         super().__init__(shared)
@@ -141,7 +146,9 @@ class _NameFinder(NodeProtocol):
         self._unskipped: list[int] = []  # Owners have to name the dead keys of these slots.
 
     def find(self) -> Listings:
-        """Returns the answers of enough owners. Raises a Failure if the level cannot be reached."""
+        """Asks owners for the keys of the page, and returns their merged lists. Raises a Failure if the level cannot be
+        reached.
+        """
         had_straggler = False  # A page is tried only once without a straggler.
         while True:
             began_ms = self._now.now_ms
@@ -177,7 +184,11 @@ class _NameFinder(NodeProtocol):
         return last << POSITION_BITS, needs
 
     def _ask(self, end: int, needs: list[Need], delay_ms: float = 0.0, *, must_hedge: bool = False) -> Listings | None:
-        """Runs one round, and returns or raises as `NameRound.run` does. Its answers may take `delay_ms` longer than usual."""
+        """Runs one round of asking the owners for their keys. Returns their merged lists, or None after a change of topology.
+
+        The answers may take `delay_ms` longer than usual before a further owner is asked. Raises a Failure if too few owners
+        answer.
+        """
         bucket, start, count, _, pattern, is_judged = self._query
         request_id = self._peers.next_id()
         epoch = self._topology.epoch
@@ -191,14 +202,18 @@ class _NameFinder(NodeProtocol):
             self._job.close_questions()
 
     def _straggler(self, listings: Listings, needs: list[Need]) -> NodeId | None:
-        """Returns the owner that alone keeps the page short, if the others that are up make a quorum."""
+        """Returns the owner whose short list alone limits the page, if the other owners that are up make a quorum; else None."""
         if (straggler := listings.straggler(self._query.start)) is None:
             return None
         others = _without(straggler, needs)
         return straggler if all(sum(map(self._peers.is_up, owners)) >= answers for owners, answers in others) else None
 
     def _ask_without(self, straggler: NodeId, end: int, needs: list[Need], delay_ms: float) -> Listings | None:
-        """Runs a round without one owner. Returns None if all owners have to be asked again, who then get a new deadline."""
+        """Runs a round without the owner that has kept the page short, and returns the merged lists.
+
+        Returns None if the round fails or is outdated, so that all owners have to be asked again. They then get a new
+        deadline.
+        """
         self._deadline_ms = self._now.now_ms + self._timeout_ms
         try:
             # If there is no other owner to hedge with, the straggler is the last one.
@@ -228,13 +243,16 @@ class _PageReader(NodeProtocol):
             matches = matcher(query.pattern)
             names = [name for name in names if matches(name[1])]
         self._unread: Names = names
-        self._alive = (
-            agreed(names, listings.verdicts, self._topology) if query.is_judged else set()
-        )  # They need no read.
+        # The owners agree that these keys exist, so they need no read.
+        self._alive = agreed(names, listings.verdicts, self._topology) if query.is_judged else set()
         self._found: list[tuple[bytes, bytes]] = []
 
     def read(self, reads_max: int) -> Page:
-        """Returns the page, for which it reads at most `reads_max` keys at once. Raises the Failure of a read."""
+        """Reads the listed keys whose existence is in doubt, at most `reads_max` at once, and returns the page of those that
+        exist.
+
+        The page ends early when its records reach PAGE_BYTES. Raises the Failure of a read that fails.
+        """
         count = FIRST_READS
         size = 0
         while self._unread:
@@ -256,7 +274,9 @@ class _PageReader(NodeProtocol):
         return Page(self._next_cursor(), self._found)
 
     def _next_batch(self, count: int) -> tuple[Names, list[bytes]]:
-        """Takes the next names, of which at most `count` need a read. Returns the names, and the keys to read."""
+        """Removes the next names from the unread ones, of which at most `count` need a read. Returns them, and the keys to
+        read.
+        """
         names = self._unread
         alive = self._alive
         unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in alive), count))
@@ -272,7 +292,10 @@ class _PageReader(NodeProtocol):
             self._reads.get(key, level, reads, index, bucket)
 
     def _read_copies(self, keys: list[bytes], reads: _Reads, index: int, error: Failure) -> None:
-        """Reads the copies of a key whose ordinary read has failed, unless they may lack the change of a transaction (R21)."""
+        """Reads a key again from the owners' copies, without consensus, after its ordinary read has failed.
+
+        If the copies may lack the change of a transaction, it passes the failure on instead (R21).
+        """
         key = keys[index]
         level = self._query.level
         bucket = self._query.bucket
@@ -284,7 +307,11 @@ class _PageReader(NodeProtocol):
             self._reads.get(key, level, reads, index, bucket, ordered=False, raw=True)
 
     def _add_found(self, batch: Names, reads: _Reads) -> None:
-        """Adds the keys of a batch that exist. Raises a Failure if the reads do not tell."""
+        """Adds those keys of a batch to the page that exist.
+
+        Raises a Failure if a read has failed, or if a key seems to be absent after a read in which a fallback node has
+        counted.
+        """
         if reads.failures:
             raise reads.failures.popitem()[1]
         wall_ms = self._now.wall_ms
@@ -294,9 +321,8 @@ class _PageReader(NodeProtocol):
                 self._found.append((key, b""))
             elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
                 self._found.append((key, record))
-            elif (
-                reads.sloppy
-            ):  # Owners have gone since they named the key, and the one that is left may have missed it.
+            elif reads.sloppy:
+                # Owners have gone since they named the key, and the one that is left may have missed it.
                 raise ReadNotAnswered(needed=2, acknowledged=1)
 
     def _next_cursor(self) -> int:

@@ -32,7 +32,11 @@ ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and 
 
 
 def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
-    """A linearizable key that may have expired has to be read (V10), and so has a large collection that is not decoded."""
+    """Returns an owner's verdict on a record for a scan: alive or dead, followed by its checksum, or unjudged.
+
+    An unjudged key has to be read. That holds for an unreadable record (None), a linearizable key that may have expired
+    (V10), and a large collection that is not decoded. An absent record (b"") gives b"".
+    """
     if not record:
         return _UNJUDGED if record is None else b""
     form = record[FORM_AT]
@@ -59,7 +63,10 @@ class DeadCopies:
         self._differing: set[int] = set()
 
     def add(self, listed: ScanReply) -> list[bytes]:
-        """Takes an answer, and returns those of its keys that may exist."""
+        """Notes the dead records and skipped slots in an owner's answer, and returns those of its keys that may exist.
+
+        These are the keys that the owner does not call dead, or whose dead record differs from that of another owner.
+        """
         if listed.skipped != (roots := self._roots):
             self._differing.update(
                 slot for slot, root in listed.skipped.items() if roots.setdefault(slot, root) != root
@@ -75,13 +82,13 @@ class DeadCopies:
         return bool(self._roots) and not self._roots.keys().isdisjoint(slots)
 
     def slots_in_doubt(self, slot_of: Callable[[bytes], int], end: int) -> list[int]:
-        """Returns the skipped slots before a position in which another owner may have other dead records."""
+        """Returns the slots before position `end` that an owner has skipped, and in which another may have other dead records."""
         named = self._roots.keys() & map(slot_of, self._verdicts) if self._roots else ()
         return sorted(slot for slot in self._differing.union(named) if slot << POSITION_BITS < end)
 
 
 def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
-    """Returns the keys that exist, by all owners that have answered for their slots."""
+    """Returns the keys that surely exist: all owners that have answered for their slots have the same live record."""
     # hot path
     owner_set = topology.owner_set
     by_set: dict[int, list[bytes]] = defaultdict(list)
@@ -97,7 +104,7 @@ def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
 
 
 def _common(columns: Sequence[list[bytes | None]]) -> list[bytes | None]:
-    """For each key the verdict of all columns, or None."""
+    """Returns for each key the verdict that all columns have, or None if they differ. Each column is that of one owner."""
     common = columns[0] if columns else []
     for column in columns[1:]:
         if column != common:

@@ -490,7 +490,7 @@ class Store(Protocol):
         """Returns the number of keys in `memory` buckets."""
 
     def spill(self, slot: int, row_key: bytes) -> None:
-        """Keeps a record that `victim` has chosen on the disk only, instead of evicting it."""
+        """Turns a record that `victim` has chosen into an ordinary row, which goes to the disk, instead of evicting it."""
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """Returns the slot, row key and record to evict next, or None if all `memory` buckets are within their limits."""
