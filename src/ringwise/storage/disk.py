@@ -42,7 +42,8 @@ class File(Protocol):
 
 
 SyncDone: TypeAlias = Callable[[BaseException | None], None]
-StartSync: TypeAlias = Callable[[File, SyncDone], bool]  # begins a sync that needs no worker; False if it cannot
+# Begins a sync that needs no worker, or returns False if it cannot.
+StartSync: TypeAlias = Callable[[File, SyncDone], bool]
 
 
 class Disk(Protocol):
@@ -61,7 +62,10 @@ class OsDisk:
     """The files of one directory, which is locked against other processes."""
 
     def __init__(self, path: str | os.PathLike[str], *, read_only: bool = False) -> None:
-        """With `read_only`, the caller only reads, and no file is created or removed here."""
+        """Opens and locks the directory. Raises DirectoryInUse or DirectoryUnusable if that fails.
+
+        With `read_only`, the caller promises only to read, and the constructor creates and removes no file.
+        """
         self.path = Path(path)
         lock = self.path / LOCK
         flags = os.O_RDWR | os.O_CREAT
@@ -121,7 +125,7 @@ class OsDisk:
         sync_descriptor(self._directory)
 
     def overwrite(self, name: str, data: bytes) -> None:
-        """Writes at the beginning of a file, and keeps what follows."""
+        """Writes the data durably at the beginning of a file, and keeps the bytes behind them. Creates a missing file."""
         try:
             descriptor = os.open(self.path / name, os.O_WRONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -132,7 +136,10 @@ class OsDisk:
             file.sync()
 
     def fingerprint(self, name: str) -> bytes:
-        """Inode and time of change. No tool can set this time, so every copy has another one, even after `cp -a`."""
+        """Returns the file's inode number and time of change (ctime), as text.
+
+        No tool can set this time, so every copy of the file has another fingerprint, even after `cp -a`.
+        """
         status = (self.path / name).stat()
         return b"%d %d" % (status.st_ino, status.st_ctime_ns)
 
@@ -141,13 +148,13 @@ class OsDisk:
         return volume.free_bytes(self.path)
 
     def close(self) -> None:
-        """Unlock the directory. The end of the process unlocks it, too."""
+        """Unlocks the directory. The end of the process unlocks it, too."""
         os.close(self._lock)
         os.close(self._directory)
 
 
 def sync_descriptor(descriptor: int, *, only_data: bool = False) -> None:
-    """Makes an open file durable; with `only_data`, perhaps not its times."""
+    """Syncs an open file to the disk. With `only_data`, metadata such as the file's times may stay unsynced."""
     if hasattr(fcntl, "F_FULLFSYNC"):  # macOS, whose `fsync` leaves the data in the cache of the drive
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
@@ -174,7 +181,7 @@ class SyncTimes:
     """Syncs files in any thread, and notices if that takes more than SLOW_SYNC_S."""
 
     def __init__(self) -> None:
-        self._slow_from_s: dict[int, float] = {}  # of the syncs under way, by descriptor
+        self._slow_from_s: dict[int, float] = {}  # by descriptor: when its running sync begins to count as slow
         self._slow_until_s = -math.inf
 
     def sync(self, descriptor: int) -> None:
@@ -192,7 +199,7 @@ class SyncTimes:
             self._slow_until_s = time.monotonic()
 
     def was_slow_since(self, since_s: float) -> bool:
-        """Whether a slow sync is under way, or has ended after this time of the monotonic clock."""
+        """Returns whether a slow sync is under way, or has ended after `since_s`, a time of the monotonic clock."""
         first_s = min(self._slow_from_s.copy().values(), default=math.inf)
         return first_s < time.monotonic() or self._slow_until_s > since_s
 

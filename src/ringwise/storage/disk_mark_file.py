@@ -21,7 +21,10 @@ _CHECKSUM_BYTES, _HEAD_BYTES = 8, 12
 
 class DiskMarkFile:
     def __init__(self, disk: Disk) -> None:
-        """Reads the lineage, which is empty in a directory that has made no disk mark. Raises DataLost."""
+        """Reads the lineage from the first intact file. The lineage is empty in a directory that has made no disk mark.
+
+        Raises DataLost if files exist, but none is intact.
+        """
         self._disk = disk
         present = [name for name in FILES if name in disk.names()]
         found = {name: lineage for name in present if (lineage := _decode(disk.read(name))) is not None}
@@ -31,7 +34,7 @@ class DiskMarkFile:
         self.lineage = found.get(self._whole, Lineage())
 
     def save(self, lineage: Lineage) -> None:
-        """Returns when both files are durable. Raises OSError."""
+        """Writes the lineage to both files, one after the other, and returns when both are durable. Raises OSError."""
         body = msgspec.msgpack.encode(lineage)
         data = xxh3_64_digest(body) + len(body).to_bytes(4, "big") + body
         data += bytes(-len(data) % BLOCK_BYTES)

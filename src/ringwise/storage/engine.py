@@ -22,7 +22,7 @@ from ringwise.storage.walks.record_page import RecordPage
 T = TypeVar("T")
 Pairs = list[tuple[bytes, bytes]]  # (storage key, record)
 
-READ_BYTES = 16 * 1024 * 1024  # with so many, a call of an engine need not read further records
+READ_BYTES = 16 * 1024 * 1024  # A call of an engine may stop reading when its records take so many bytes.
 SUMMARY_KEYS = b"\xfe"  # the first byte of the keys of summaries/rows.py, which sort behind all storage keys
 
 
@@ -33,10 +33,12 @@ class Worker(Protocol):
 
 
 class FlushWriter(Protocol):
-    """One flush. `add` runs on the event loop, in slices, and `finish` in a worker. Both raise FlushFailed."""
+    """Writes one flush to an engine. `add` runs on the event loop, in slices, and `finish` in a worker. Both raise
+    FlushFailed.
+    """
 
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
-        """(storage key, record) in ascending order over all calls. The record b"" removes the key."""
+        """Adds (storage key, record) pairs to the flush. The keys must ascend over all calls. The record b"" removes its key."""
 
     def replacement(self) -> FlushWriter | None:
         """Returns another writer if `finish` would hold up the event loop, as the disk is now. Raises FlushFailed.
@@ -45,78 +47,93 @@ class FlushWriter(Protocol):
         """
 
     def finish(self, position: int, stamp: int) -> None:
-        """Makes all records durable in one step, with the log position and the greatest stamp so far.
+        """Makes all added records durable in one atomic step, together with the log position and the greatest timestamp so
+        far.
 
-        Reads may see them before it returns, and also after it has failed.
+        Reads may see the records before this method returns, and also after it has failed.
         """
 
     def abort(self) -> None:
-        """Remove everything that was written."""
+        """Gives up the flush, and removes everything that it has written."""
 
 
 class Engine(Protocol):
     @property
     def position(self) -> int:
-        """The engine has everything that the log has below this position. 0 at first."""
+        """Returns the position in the commit log below which the engine has every write. It is 0 in a new engine."""
 
     @property
     def stamp(self) -> int:
-        """The greatest stamp that the store had seen at the last flush. The clock must not fall behind it."""
+        """Returns the greatest timestamp that the store had seen at the last flush. The node's clock must not fall behind it."""
 
     @property
     def table_bytes(self) -> int:
-        """The size of its files."""
+        """Returns the size of the engine's files."""
 
     @property
     def damage(self) -> Damage:
-        """What reads, flushes and compactions have met."""
+        """Returns the damage that reads, flushes and compactions have found in the engine's files."""
 
     def salvage(self) -> None:
-        """Removes the damaged files, and adds what cannot be read of them to the lost ranges, in one durable step.
+        """Removes the damaged files, and records the ranges of keys that cannot be read from them as lost, in one durable
+        step.
 
-        Called in a worker, while no flush runs. Raises FlushFailed.
+        It is called in a worker, while no flush runs. Raises FlushFailed.
         """
 
     @property
     def pages(self) -> PageReader:
-        """Opens its large collections. Their pages are rows like others, but `rows` leaves them out."""
+        """Returns the reader for the pages of large collections. Pages are stored as rows, but `rows` leaves them out."""
 
     def unfinished(self) -> Iterable[tuple[bytes, bytes]]:
-        """After a start: rows of the last flush that are durable, but that reads may lack. They have to be flushed again."""
+        """Returns the (storage key, record) pairs of a flush that a crash has left half applied.
+
+        These rows are durable, but reads may not find them. So a start has to flush them again.
+        """
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Records in the order of the keys, b"" where there is none; of large ones only the first (see `read_each`).
+        """Returns the records in the order of the keys, with b"" for an absent key.
 
-        Called in a worker. Raises ReadFailed.
+        If the records are large, the list may cover only the first keys; `read_each` reads on. It is called in a worker.
+        Raises ReadFailed.
         """
 
     def get_now(self, key: bytes) -> bytes | None:
-        """The record, or b"", if that takes only microseconds. Else None. Called on the event loop."""
+        """Returns the record, or b"" for an absent key, if the read takes only microseconds.
+
+        It is called on the event loop. None means that a worker has to read the key.
+        """
 
     def may_be_large(self, slot: int) -> bool:
-        """Whether a record of this slot may take megabytes."""
+        """Returns whether a record of this slot may take megabytes."""
 
     def take_memory(self, spare_bytes: int) -> int:
-        """Returns how many of these bytes it uses from now on, to keep its filters and indexes in memory."""
+        """Offers the engine spare memory for its filters and indexes. Returns how many of the bytes it uses from now on."""
 
     def flush(self) -> FlushWriter:
-        """Begin a flush. There is one at a time. Raises FlushFailed."""
+        """Begins a flush, and returns its writer. Only one flush runs at a time. Raises FlushFailed."""
 
     def busy(self) -> bool:
-        """Whether the engine is behind with its own work, so that the next flush should wait (S5)."""
+        """Returns whether the engine is behind with its compactions, so that the next flush should wait (S5)."""
 
     @property
     def compaction_bytes(self) -> int:
-        """About how much it has to rewrite until it is up to date."""
+        """Returns an estimate of the bytes that compactions still have to rewrite."""
 
     def count(self) -> int:
-        """About how many records it has."""
+        """Returns an estimate of the number of records in the engine."""
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` (storage key, record) with start <= key < end, ascending; fewer of large ones. Raises ReadFailed."""
+        """Returns up to `limit` (storage key, record) pairs with start <= key < end, in ascending order.
+
+        It returns fewer pairs if the records are large. Raises ReadFailed.
+        """
 
     def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `scan`, for the rows from SUMMARY_KEYS on. A flush adds them as it adds records, and nothing else shows them."""
+        """Returns up to `limit` (key, value) pairs of the stored summaries with start <= key < end, in ascending order.
+
+        Their keys begin with SUMMARY_KEYS. A flush adds these rows as it adds records, but no other method returns them.
+        """
 
     def rows(
         self,
@@ -127,31 +144,38 @@ class Engine(Protocol):
         wanted: bytes = b"",
         page: RecordPage | None = None,
     ) -> tuple[list[tuple[int, bytes]], int]:
-        """The rows of these incarnations of buckets with start <= position < end, about `limit` of them. `wanted` has a byte for
-        each slot, 1 or 0; empty: all are. `page` gets their records, and limits them by size.
+        """Lists about `limit` rows whose scan positions are in start <= position < end.
 
-        Returns (position, row key) in ascending order, and the position below which the list is complete. Rows of one position
-        are on one page. Called in a worker. Raises ReadFailed.
+        Returns the (position, row key) pairs in ascending order, and the position below which the list is complete. Rows with
+        equal positions are never divided between two calls.
+
+        `live` has the prefixes of the buckets to list. `wanted` has a byte for each slot, which is 1 if the slot is to be
+        listed; b"" means all slots. If `page` is given, it gets the records of the rows, and limits the list by their size.
+        It is called in a worker. Raises ReadFailed.
         """
 
     def read_run(self, wanted: WantedRows, start: bytes) -> tuple[Pairs, bytes]:
-        """Returns the next wanted records from a storage key on, as they are stored, and the key at which to go on.
+        """Returns the next wanted (storage key, record) pairs from the key `start` on, and the key at which to continue.
 
-        Pages are left out, and a record that cannot be read may be b"". Called in a worker. Raises ReadFailed.
+        The records are returned as they are stored, and one that cannot be read may be b"". Pages of collections are left
+        out. It is called in a worker. Raises ReadFailed.
         """
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
-        """Remove void rows from the slots first <= slot < end, and return how many ranges may have had some.
+        """Deletes the rows of some buckets from the slots first <= slot < end. Returns how many ranges of keys may have had
+        rows.
 
-        A row is void if low <= prefix < high for one of the (low, high), which ascend. A crash may bring the rows back.
-        `slots` has a byte for each slot, 1 or 0; empty: all are meant. Such slots may get new rows after the next `reclaim`.
-        Called in a worker, while other rows are read and flushed.
+        `void` has ascending ranges (low, high), and a row is deleted if low <= its bucket prefix < high. A crash before the
+        next `reclaim` may bring the rows back.
+
+        `slots` has a byte for each slot, which is 1 if rows are to be deleted there; b"" means all slots. The chosen slots
+        may get new rows after the next `reclaim`. It is called in a worker, while other rows are read and flushed.
         """
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        """Give back the space of removed rows of slots first <= slot < end. After that, no crash brings them back.
+        """Frees the disk space of deleted rows in the slots first <= slot < end. Afterwards, no crash brings these rows back.
 
-        Called in a worker. It may take minutes, and the engine cannot be closed meanwhile.
+        It is called in a worker. It may take minutes, and the engine cannot be closed meanwhile.
         """
 
     def empty(self) -> bool: ...
@@ -160,9 +184,10 @@ class Engine(Protocol):
 
 
 def read_each(engine: Engine, keys: Sequence[bytes], at_once: int = 32) -> Iterator[bytes | None]:
-    """The records in the order of the keys; None for one that cannot be read. Heads are opened.
+    """Yields the record of each key in order: b"" for an absent key, and None for a key that cannot be read.
 
-    `at_once` bounds the memory of small records, and the engine that of large ones.
+    The head of a paged collection is yielded as a decoded collection. The function reads at most `at_once` keys in one call,
+    and the engine reads fewer if their records are large.
     """
     at = 0
     while group := keys[at : at + at_once]:

@@ -87,7 +87,7 @@ class FlushFailed(StorageError):
 
     @property
     def is_damage(self) -> bool:
-        """Whether RocksDB or LMDB has met a damaged block, so that another try fails, too."""
+        """Returns whether RocksDB or LMDB has met a damaged block, so that another try would fail, too."""
         return any(word in str(self) for word in ("Corruption", "MDB_CORRUPTED", "MDB_PAGE_NOTFOUND"))
 
 

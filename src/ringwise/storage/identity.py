@@ -47,7 +47,7 @@ class _Format(msgspec.Struct):
 
 
 class _Content(_Format):
-    """The file. It is JSON, so that an operator can read it."""
+    """The content of the identity file. It is JSON, so that an operator can read it."""
 
     node: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{12}\Z")]
     name: str
@@ -55,7 +55,7 @@ class _Content(_Format):
     incarnation: _Hex = ""
     next_epoch: int = 1
     clean: int | None = None  # the end of the commit log at a clean stop
-    former: bool = False  # it is no member of its cluster any more
+    former: bool = False  # The node is no member of its cluster any more.
     durable: int = 0  # the end of the commit log at the last start
 
 
@@ -66,7 +66,10 @@ class Summary(NamedTuple):
 
 
 def summary_of(directory: Path) -> Summary:
-    """Whose directory this is, also while a node runs on it. Nobody's, if it has no identity that can be read."""
+    """Returns the name and the membership of the node that owns the directory, even while that node runs.
+
+    If the directory has no readable identity, the name is empty and both flags are False.
+    """
     try:
         content = msgspec.json.decode((directory / _FILE).read_bytes(), type=_Content)
     except (OSError, *UNDECODABLE):  # a node that starts there says what is wrong
@@ -75,7 +78,10 @@ def summary_of(directory: Path) -> Summary:
 
 
 class Identity:
-    """The node of a directory. Call `begin` before the first write of a run, and `stopped` after its last sync."""
+    """The stored identity of the node that owns a data directory.
+
+    Call `begin` before the first write of a run, and `stopped` after its last sync.
+    """
 
     def __init__(self, disk: Disk, content: _Content) -> None:
         self._disk = disk
@@ -87,12 +93,12 @@ class Identity:
 
     @property
     def name(self) -> str:
-        """Empty until the node has one: a node that joins without a name gets it from the cluster."""
+        """Returns the node's name, or "" if it has none yet. A node that joins without a name gets one from the cluster."""
         return self._content.name
 
     @property
     def cluster(self) -> bytes:
-        """Empty until the node has founded or joined a cluster."""
+        """Returns the id of the node's cluster, or b"" until the node has founded or joined a cluster."""
         return bytes.fromhex(self._content.cluster)
 
     @property
@@ -104,7 +110,10 @@ class Identity:
         return self._content.next_epoch
 
     def check_log(self) -> None:
-        """Raises LogMissing if files of an earlier run's log are missing. Call it before the log opens, and creates new ones."""
+        """Raises LogMissing if the node has run before, and the newest files of its commit log are missing.
+
+        Call it before the log is opened, because that creates new files.
+        """
         if self._content.incarnation:
             check_segments(self._disk)
 
@@ -117,7 +126,12 @@ class Identity:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last start that was {content.durable}")
 
     def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
-        """Begin a run. Returns whether it is proven complete, so that the incarnation goes on. Raises LogMissing."""
+        """Records that a run begins with a log that ends at `log_end`. Returns whether the start is proven to have lost no
+        write.
+
+        That takes a clean stop at this very position, in a directory that is no copy. Otherwise the node draws a new
+        incarnation, so that it reuses no dot. Raises LogMissing if the log has become shorter.
+        """
         content = self._content
         self.check_log_end(log_end)
         content.durable = log_end
@@ -130,18 +144,22 @@ class Identity:
         return complete
 
     def forget_log(self) -> None:
-        """Accepts a log that is shorter than it was (T8). The next start is not proven complete."""
+        """Forgets how long the commit log was, so that the next start accepts a shorter log, and draws a new incarnation (T8)."""
         self._content.clean = None
         self._content.durable = 0
         self.save()
 
     def forget_stop(self) -> None:
-        """Voids the note of a clean stop, because later runs may have issued dots that this directory lacks."""
+        """Invalidates the note of a clean stop, so that the next start draws a new incarnation.
+
+        This is needed if the directory was set back to an earlier state, because later runs may have issued dots that it
+        lacks.
+        """
         if _ORIGINAL in self._disk.names():
             self._disk.replace(_ORIGINAL, b"")
 
     def joined(self, cluster: bytes, name: str) -> None:
-        """Bind the directory to its cluster, for good, and to its name there."""
+        """Stores the node's cluster and its name there. The directory can never belong to another cluster."""
         assert self.cluster in (b"", cluster)
         self._content.cluster = cluster.hex()
         self._content.name = name
@@ -153,7 +171,7 @@ class Identity:
         self.save()
 
     def stopped(self, log_end: int, next_epoch: int) -> None:
-        """Note a clean stop: the log is durable up to its end, and nothing follows."""
+        """Stores the note of a clean stop: the log is durable up to `log_end`, and no write follows."""
         self._content.clean = log_end
         self._content.next_epoch = next_epoch
         self.save()
@@ -163,19 +181,26 @@ class Identity:
         self._disk.replace(_FILE, with_checksum(msgspec.json.encode(self._content)))
 
     def _is_original(self) -> bool:
-        """Whether a clean stop wrote this very file. A restored copy lacks the dots of later runs, though its log is whole."""
+        """Returns whether the identity file is the very file that the last clean stop wrote, and not a copy.
+
+        A restored copy lacks the dots of later runs, although its log is whole.
+        """
         return _ORIGINAL in self._disk.names() and self._disk.read(_ORIGINAL) == self._disk.fingerprint(_FILE)
 
 
 def with_checksum(fields: bytes) -> bytes:
-    """A JSON object with one more field. Without it, a flipped bit could make this directory another node."""
+    """Returns the encoded JSON object with its checksum added as the last field.
+
+    Without the checksum, a flipped bit could give the directory the identity of another node.
+    """
     return fields[:-1] + _CHECKSUM % xxh3_64_hexdigest(fields).encode()
 
 
 def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> Identity:
-    """The identity of the directory. An empty directory gets a new one. An empty `name` accepts any node.
+    """Returns the identity of the directory. An empty directory gets a new identity, which is saved.
 
-    Raises DataLost, ForeignDirectory and UnknownFormat.
+    Raises ForeignDirectory if the directory belongs to another program, or to a node with another name than a `name` that is
+    not empty. Raises DataLost if the identity is damaged or missing, and UnknownFormat if it has another format.
     """
     names = disk.names()
     if _FILE not in names:
@@ -192,7 +217,11 @@ def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> I
 
 
 def read_identity(disk: Disk, name: str = "") -> Identity:
-    """As `open_identity`, but it writes nothing. Raises OSError, too, if there is no identity."""
+    """Returns the stored identity of the directory, and writes nothing.
+
+    Raises OSError if there is no identity, DataLost if it is damaged, and UnknownFormat if it has another format. Raises
+    ForeignDirectory if the file is from another program, or if `name` is given and the node has another name.
+    """
     data = disk.read(_FILE)
     try:
         written = msgspec.json.decode(data, type=_Format).format

@@ -54,7 +54,10 @@ def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: 
 
 
 def flush_segment(disk: Disk, name: str, end: int, engine: Engine, writes_pages: bool) -> None:
-    """Brings the engine to the position `end`, at which this segment ends. It changes no file of the log. Raises FlushFailed."""
+    """Replays one segment of the commit log, and flushes it to the engine. `end` is the position at which the segment ends.
+
+    It changes no file of the log. Raises FlushFailed.
+    """
     worker = _Jobs()
     results = list[object]()
     pin = Fork()  # While it lives, no freed page is deleted. The heads in later segments may need any of them (S10).

@@ -23,11 +23,11 @@ from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memtable.purge import PAUSE_MS, PAUSE_MS_MAX
 from ringwise.storage.pages.free_list import FreeList
 
-LOOK_MS = 15_000.0  # between two looks at the disk use
+LOOK_MS = 15_000.0  # between two checks of the disk use
 SHARE = 0.25
 LOW_LOOK_MS = 1_000.0  # On a disk that is low on space, passes also rest for as long as they have run.
 LOW_ROWS_SHARE = 1 / 64
-DISK_BYTES_MIN = 1024 * 1024  # less is not worth a flush
+DISK_BYTES_MIN = 1024 * 1024  # A smaller disk use is not worth a flush.
 REWRITTEN_BYTES_PER_S = 2 * 1024 * 1024  # on average: a percent of a core
 # A clean stop waits for the end of a job. Smaller ones would rewrite the SSTables at their borders again and again.
 JOB_BYTES = 256 * 1024 * 1024
@@ -38,7 +38,7 @@ def slots_of_a_job(table_bytes: int) -> int:
 
 
 class SpaceReclaimer:
-    """Has the engine rewrite all slots, a part in each job of the worker."""
+    """Frees the disk space of removed rows. In a *pass*, the engine rewrites all slots, some in each job of a worker."""
 
     def __init__(
         self,
@@ -58,15 +58,19 @@ class SpaceReclaimer:
         self.has_failed = False  # A job of the latest pass has failed.
         self._pause_ms = PAUSE_MS  # It doubles with each pass that fails, as that of a purge does.
         self._unreclaimed_bytes = 0  # Passes have begun for so many removed bytes since the last one that succeeded.
-        self._rows_before = self._bytes_before = 0  # that were removed before the last start
+        self._rows_before = self._bytes_before = 0  # what was removed before the last pass began
         self._look_ms = clock_ms() + LOOK_MS
         self._next_slot = ALL_SLOTS
         self._working = False
-        self._table_bytes_after = 0  # The last pass has left so many.
+        self._table_bytes_after = 0  # the size of the engine's files after the last pass
         self._began_ms = self._low_look_ms = clock_ms()
 
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
-        """Whether the store should flush, and then call `begin`. The first two numbers count from its start."""
+        """Returns whether so much has been removed that the store should flush, and then `begin` a pass.
+
+        That takes a quarter of the bytes on disk, or of the rows. `removed_rows` and `removed_bytes` are totals since the
+        store opened. The sizes are checked at most once in LOOK_MS, and never during a pass.
+        """
         rows = removed_rows - self._rows_before
         size = removed_bytes - self._bytes_before
         if not (rows or size or self._free_list.freed):
@@ -80,9 +84,11 @@ class SpaceReclaimer:
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
     def is_urgent(self, removed_rows: int, removed_bytes: int, room_bytes: int, missing_bytes: int) -> bool:
-        """Works as `is_due`, for a disk that is low on space, and after a pass that has failed.
+        """Returns whether a pass should begin now, on a disk that is low on space or after a pass that has failed.
 
-        `room_bytes` is 0 if it is full. It lacks `missing_bytes` to rewrite its files as they are.
+        `removed_rows` and `removed_bytes` are totals since the store opened. `room_bytes` is the free space above the disk's
+        reserve, and 0 if the disk is full. `missing_bytes` is the space that the disk lacks to rewrite the files at their
+        present size; no pass begins until so much has been removed.
         """
         if self._working or self.is_running or self._clock_ms() < self._low_look_ms:
             return False
@@ -97,7 +103,10 @@ class SpaceReclaimer:
         return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
 
     def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
-        """The flush of so many removals has ended. One that has failed has a condition of its own."""
+        """Begins a pass after the flush that has stored these totals of removals.
+
+        If that flush has failed with `error`, nothing happens. The store reports the failure itself.
+        """
         if error is None:
             self.has_failed = False
             self._unreclaimed_bytes += removed_bytes - self._bytes_before
@@ -120,7 +129,7 @@ class SpaceReclaimer:
         return not (self._working or self.is_running)
 
     def submit(self) -> None:
-        """Give the next job to the worker, if there is one."""
+        """Gives the next slots of a running pass to the worker, unless the previous job is still running."""
         if not self._working and self._next_slot < ALL_SLOTS:
             first = self._next_slot
             self._next_slot = min(ALL_SLOTS, first + slots_of_a_job(self._engine.table_bytes))

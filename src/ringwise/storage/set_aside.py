@@ -23,7 +23,7 @@ _STAYING = LOCK, "lost+found"
 
 
 def set_aside(disk: OsDisk) -> Path:
-    """Returns the folder that has all that was in the directory. Raises OSError."""
+    """Moves the content of the data directory into a new folder inside it, and returns that folder. Raises OSError."""
     folder = disk.path / f"{PREFIX}{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}{_MOVING}"
     folder.mkdir()
     sync_path(disk.path)
@@ -31,13 +31,13 @@ def set_aside(disk: OsDisk) -> Path:
 
 
 def finish_setting_aside(disk: OsDisk) -> None:
-    """Call it before the directory is read. Raises OSError."""
+    """Completes a `set_aside` that a crash has interrupted. Call it before the directory is read. Raises OSError."""
     for folder in disk.path.glob(f"{PREFIX}*{_MOVING}"):
         _fill(folder)
 
 
 def last_set_aside(directory: Path) -> Path | None:
-    """Returns the newest folder with old data, if there is one."""
+    """Returns the newest folder with data that were set aside, or None if the directory has no such folder."""
     return max(directory.glob(f"{PREFIX}*"), default=None)
 
 
@@ -48,15 +48,15 @@ def set_aside_bytes(directory: Path) -> int | None:
 
 
 def outdated_name(directory: Path) -> str:
-    """Returns the name of the member whose data were set aside last, unless it had ceased to be one."""
+    """Returns the name of the node whose data were set aside last, or "" if there are none or that node was no member."""
     folder = last_set_aside(directory)
     return summary.name if folder is not None and (summary := summary_of(folder)).is_member else ""
 
 
 def lacking_bytes(directories: Sequence[Path]) -> int:
-    """Returns how much more free space it takes until each directory has as much as its newest old data.
+    """Returns how much free space is missing for each directory to grow to the size of the data that it has set aside last.
 
-    The directories are on one file system. It reads the size of each of their files.
+    The directories must be on one file system. The function reads the size of each of their files.
     """
     missing = 0
     for directory in directories:
@@ -75,6 +75,7 @@ def _size_bytes(path: Path) -> int:
 
 
 def _fill(folder: Path) -> Path:
+    """Moves the content of the parent directory into the folder, durably. Returns the folder under its final name."""
     directory = folder.parent
     for entry in sorted(directory.iterdir()):
         if entry.name not in _STAYING and not entry.name.startswith(PREFIX):

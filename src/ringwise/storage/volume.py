@@ -48,7 +48,7 @@ def volume_of(directory: Path) -> bytes:
 
 
 def _btrfs_uuid(directory: Path) -> str:
-    """Returns the UUID of the btrfs with this directory, or nothing on another file system."""
+    """Returns the UUID of the btrfs file system that has this directory, or "" on another file system."""
     if sys.platform != "linux":
         return ""
     with _opened(directory) as descriptor:

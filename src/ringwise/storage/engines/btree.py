@@ -78,10 +78,10 @@ class _TreeDamaged(RecordDamaged):
 
 
 class BtreeEngine:
-    """An LMDB in a directory of its own. Methods with a name of `Engine` keep its contract."""
+    """The `btree` engine: an LMDB in a directory of its own. Methods that `Engine` also has keep the contract given there."""
 
     def __init__(self, path: Path, read_only: bool = False, damage: Damage | None = None) -> None:
-        """Raises EngineDamaged and UnknownFormat."""
+        """Opens or creates the database. Raises EngineDamaged if it does not open, and UnknownFormat if it is too new."""
         self._damage = damage or Damage()
         self._path = path
         self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
@@ -170,13 +170,14 @@ class BtreeEngine:
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file, with its free pages, which later writes use."""
+        """Returns the size of the file, including the free pages that later writes can use."""
         return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
 
     def reserve_bytes(self, limit_bytes: int) -> int:
-        """Returns the free space to keep for it: that of a copy, up to the limit, from which the room in the file is taken off.
+        """Returns how much free disk space to keep, so that the file can be copied without its free pages.
 
-        Deletions do not shrink the file, so they make room by lowering this number.
+        That is the used part of the file, but at most `limit_bytes` less the unused part. Deletions do not shrink the file,
+        so they make room by lowering this number.
         """
         unused_bytes = self.unused_bytes
         return max(0, min(self.file_bytes - unused_bytes, limit_bytes - unused_bytes))
@@ -194,9 +195,10 @@ class BtreeEngine:
         return self.file_bytes - used_bytes
 
     def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
-        """Makes the records durable, in many transactions. b"" removes a key. Raises FlushFailed.
+        """Writes the (storage key, record) pairs durably, and then the log position. The record b"" removes its key.
 
-        A single transaction could not use the pages that it frees, and would double the file.
+        It uses many transactions, because a single one could not reuse the pages that it frees, and would double the file.
+        Raises FlushFailed.
         """
         changes: Pairs = []
         size = 0
@@ -242,9 +244,10 @@ class BtreeEngine:
         return count
 
     def shrink(self) -> None:
-        """If half of the file is free, replaces it with a copy that has no free pages. Raises FlushFailed and OSError.
+        """Replaces the file by a copy without free pages, if half of the file is free and the disk has room for the copy.
 
-        Reads and writes go on meanwhile. After a write, the copy is void. The old file closes with its last reader.
+        Reads and writes go on meanwhile, but after a write the copy is discarded. The old file closes with its last reader.
+        Raises FlushFailed and OSError.
         """
         db = self._db
         pages = self._db.stat()
@@ -267,8 +270,11 @@ class BtreeEngine:
                     smaller.close()
 
     def begin_snapshot(self, directory: Path, previous: Path | None) -> Callable[[], None]:
-        """Pins the present state. The result copies it without free pages, or links to the copy in `previous` if nothing was
-        flushed since. Writes go on meanwhile, but cannot reuse pages. Both raise FlushFailed and OSError."""
+        """Pins the present state in a read transaction, and returns a function that copies this state to `directory`.
+
+        The copy has no free pages. If nothing was flushed since the snapshot `previous`, it is a hard link to that snapshot's
+        file. Writes go on meanwhile, but cannot reuse pages. Both calls raise FlushFailed and OSError.
+        """
         name = f"state-{self._state.hex()}"
         db = self._db
         with _writing():
@@ -318,7 +324,7 @@ class BtreeEngine:
                     transaction.delete(_short(key))
 
     def _delete_some(self, ranges: Pairs) -> None:
-        """One transaction. Ranges that are empty leave the list."""
+        """Deletes up to TRANSACTION_ROWS entries of the key ranges in one transaction. Emptied ranges leave the list."""
         with self._transaction() as transaction:
             cursor = transaction.cursor()
             low, high = ranges[-1]
@@ -351,7 +357,10 @@ class BtreeEngine:
             raise ReadFailed(f"reading from {self._path} failed: {error}") from error
 
     def _check_size(self, read_only: bool) -> None:
-        """A read behind the end of a mapped file kills the process, while a page of zeros is an error like any other."""
+        """Extends a file that was cut short with zeros. In read-only mode, it raises EngineDamaged instead.
+
+        A read behind the end of a mapped file kills the process, while a page of zeros is an error like any other.
+        """
         file = self._path / DATA_FILE
         if file.stat().st_size < self.file_bytes:
             if read_only:
@@ -381,12 +390,12 @@ class _Entries:
 
     def __init__(self, cursor: Any, end: bytes, record_of: Callable[[bytes, bytes], bytes]) -> None:
         self._cursor = cursor
-        self._record_of = record_of  # a key and its content
+        self._record_of = record_of  # It returns the record, given a key and its content.
         self._end = end
         self._key = b""  # at the cursor, as LMDB has it; empty outside the entries
 
     def get(self, key: bytes) -> bytes:
-        """The content, or b"" if the key is absent."""
+        """Returns the compressed record of the key, or b"" if the key is absent."""
         short = _short(key)
         self.seek(short)
         return self.content() if self._key == short else b""
@@ -414,7 +423,7 @@ class _Entries:
         return decode_entry(self._key, self._cursor.value())[1]
 
     def value(self) -> bytes:
-        """The record. A damaged one is b"", so that a walk goes on."""
+        """Returns the decompressed record at the cursor. For a damaged record it returns b"", so that a walk can go on."""
         try:
             return self._record_of(self._key, self.content())
         except (RecordDamaged, BlockDamaged):
@@ -436,7 +445,7 @@ class _Entries:
 
 
 def encode_entry(key: bytes, content: bytes) -> tuple[bytes, bytes]:
-    """Key and value for LMDB."""
+    """Returns the key and the value under which LMDB stores this content, with checksums. A long key is shortened."""
     short = _short(key)
     key_end = key[_KEY_BYTES:]
     checked = len(key_end).to_bytes(4, "big") + key_end + content
@@ -445,7 +454,7 @@ def encode_entry(key: bytes, content: bytes) -> tuple[bytes, bytes]:
 
 
 def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
-    """The arguments of `encode_entry`. Raises RecordDamaged."""
+    """Returns the full key and the content of an LMDB entry. Raises RecordDamaged if a checksum does not match."""
     if len(value) >= _head.size:
         of_key, of_rest, length = _head.unpack_from(value)
         if of_key == xxh32_intdigest(short) and of_rest == xxh32_intdigest(value[_CHECKED_AT:], of_key):
@@ -455,8 +464,11 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
 
 
 def _open(path: Path, read_only: bool) -> lmdb.Environment:
-    """Maps more addresses than the disk has bytes, which takes no memory. A process may have too few for that: under
-    `ulimit -v`, or on a kernel with 39 bits. Then the file gets a quarter of them, or else room to double."""
+    """Opens the LMDB with a memory map that is larger than the disk, which takes addresses but no memory.
+
+    A process may have too few addresses for that: under `ulimit -v`, or on a kernel with 39 bits. Then the file gets a
+    quarter of them, or else room to double.
+    """
     wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
     file = path / DATA_FILE
     needed = max(MAP_BYTES_MIN, file.stat().st_size if file.exists() else 0)
@@ -472,7 +484,10 @@ def _open(path: Path, read_only: bool) -> lmdb.Environment:
 
 
 def _is_scattered(changes: Pairs) -> bool:
-    """Looks only once in SCATTERED_ROWS rows, which are in the order of their slots."""
+    """Returns whether the changes, which are sorted by slot, span TRANSACTION_SLOTS slots or more.
+
+    It checks only when their number is a multiple of SCATTERED_ROWS, and otherwise returns False.
+    """
     if len(changes) % SCATTERED_ROWS:
         return False
     return int.from_bytes(changes[-1][0][:2]) - int.from_bytes(changes[0][0][:2]) >= TRANSACTION_SLOTS

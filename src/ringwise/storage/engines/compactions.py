@@ -48,7 +48,10 @@ _EMPTYING = {
 
 
 class Compactions:
-    """The compactions of one database, which was opened without automatic ones. Methods raise rocksdict's bare Exception."""
+    """Controls the compactions of one RocksDB, so that they fit on the disk.
+
+    The database must have been opened without automatic compactions. The methods raise rocksdict's bare Exception.
+    """
 
     def __init__(self, db: Rdict, ahead: ReadAhead, path: Path, sizes: LevelSizes) -> None:
         self._db = db
@@ -60,7 +63,7 @@ class Compactions:
         self._manual.set_exclusive_manual_compaction(False)
 
     def largest_bytes(self) -> int:
-        """Returns the size of the largest input that one of the next compactions has."""
+        """Returns the input size of the largest compaction that RocksDB may run next."""
         return self._levels().largest_compaction(self._base_level)
 
     def start_if_room(self) -> None:
@@ -71,7 +74,7 @@ class Compactions:
             self._are_automatic = True
 
     def wait(self) -> None:
-        """Returns when RocksDB has compacted what it can, or after some seconds."""
+        """Blocks until RocksDB has no automatic compaction left to run or has failed, but at most for _WAIT_S_MAX seconds."""
         deadline_s = perf_counter() + _WAIT_S_MAX
         while perf_counter() < deadline_s and self._are_automatic and not self._number(ERRORS):
             if not (self._number("rocksdb.compaction-pending") or self._number("rocksdb.num-running-compactions")):
@@ -92,10 +95,11 @@ class Compactions:
         return True
 
     def divide_wide_tables(self) -> None:
-        """Rewrites the files whose compaction into the next level could fill the disk.
+        """Splits the SSTables that overlap so much of the next level that their compaction could fill the disk.
 
-        An earlier release makes such files, and so does a flush if a compaction outruns its `keep_in_level_0`.
-        A compaction into their own level ends each new file before it overlaps too much. A deletion from above causes one.
+        An earlier release makes such files, and so does a flush if a compaction outruns its `keep_in_level_0`. The deletion
+        of an absent key in the file's range causes a compaction into the file's own level. That compaction ends each new file
+        before it overlaps too much.
         """
         free = free_bytes(self._path)
         top_bytes = self._top_bytes()
@@ -104,9 +108,11 @@ class Compactions:
                 self._db.compact_range(key, key, self._manual)
 
     def keep_in_level_0(self, first: bytes, last: bytes) -> None:
-        """Prevents that a new file lands directly on a large level, all of which its compaction would then rewrite at once.
+        """Makes a new SSTable with the keys first..last stay in level 0, if it would otherwise land directly on a large
+        level.
 
-        RocksDB puts a file above the highest level that has a key in its range.
+        Its compaction would rewrite all of that level at once. RocksDB puts a file above the highest level that has a key in
+        its range, so the method deletes an absent key in that range.
         """
         if self._levels().bytes_below(first, last) > self._sizes.compaction_bytes:
             self._delete_absent_key(first)
@@ -124,9 +130,9 @@ class Compactions:
         return shared_bytes + max(step_bytes, self._sizes.compaction_bytes) <= free
 
     def empty_upper_levels(self) -> bool:
-        """Has RocksDB compact the levels 1 and 2 away. Returns whether that has succeeded.
+        """Has RocksDB compact the levels 1 and 2 until they are empty, and waits. Returns False after an error or a timeout.
 
-        Close the database at once. RocksDB would go on with the deeper levels, which may be large.
+        Close the database at once afterwards. RocksDB would go on with the deeper levels, which may be large.
         """
         if self._upper_bytes():
             self._db.set_options(_EMPTYING)
@@ -142,7 +148,7 @@ class Compactions:
         return sum(table.size_bytes for level in (1, 2) for table in levels.in_level(level))
 
     def _delete_absent_key(self, after: bytes) -> bytes | None:
-        """Deletes the very next key if that does not exist. Returns the key of this deletion."""
+        """Writes a deletion of the key directly behind `after`, and returns that key. Returns None instead if the key exists."""
         absent = after + b"\0"
         if self._db.get([absent]) != [None]:
             return None

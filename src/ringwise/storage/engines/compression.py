@@ -42,17 +42,20 @@ _PLAIN_CODEC = _Codec()
 
 
 class Compressor:
-    """One thread compresses, and any thread decompresses."""
+    """Compresses and decompresses the records of one bucket, and collects samples for a dictionary.
+
+    Only one thread may compress, and any thread may decompress.
+    """
 
     def __init__(self, dictionary: bytes = b"", has_samples: Callable[[], None] = lambda: None) -> None:
-        self._has_samples = has_samples  # called when there are enough
+        self._has_samples = has_samples  # It is called when there are enough samples.
         self._codecs = {_ALONE: _PLAIN_CODEC}
         self._samples: list[bytes] = []
-        self._to_skip = 0  # small records, before the next samples
+        self._to_skip = 0  # So many small records pass before samples are collected again.
         self.use(dictionary)
 
     def use(self, dictionary: bytes) -> None:
-        """Takes the result of `train`. The first dictionary stays for good, because records need it."""
+        """Adopts a dictionary from `train`, unless it is empty. The first dictionary stays for good, because records need it."""
         if dictionary and _WITH_DICTIONARY not in self._codecs:
             self._codecs[_WITH_DICTIONARY] = _Codec(dictionary)
 
@@ -72,7 +75,9 @@ class Compressor:
         return method + frame if len(frame) <= RATIO_MAX * size else _RAW + record
 
     def decompress(self, data: bytes) -> bytes:
-        """The record. Raises BlockDamaged. It does not notice all damage: that takes a checksum."""
+        """Returns the original record. Raises BlockDamaged if it cannot be decompressed; other damage shows only in a
+        checksum.
+        """
         method = data[:1]
         rest = data[1:]
         if method == _RAW:
@@ -87,7 +92,7 @@ class Compressor:
             raise BlockDamaged(f"a compressed record is damaged: {error}") from error
 
     def take_samples(self) -> list[bytes]:
-        """The records for `train` as soon as there are enough, and else none."""
+        """Returns the collected sample records for `train` and forgets them, or returns [] if there are not enough yet."""
         if len(self._samples) < SAMPLES:
             return []
         samples = self._samples
@@ -105,7 +110,10 @@ class Compressor:
 
 
 def train(samples: Sequence[bytes]) -> bytes:
-    """A dictionary for such records, or b"" if it does not pay. It takes some ten milliseconds, so call it in a worker."""
+    """Returns a Zstandard dictionary that is trained on the sample records, or b"" if it would save too little.
+
+    It takes some ten milliseconds, so call it in a worker.
+    """
     tests = samples[::10]
     try:
         others = [sample for number, sample in enumerate(samples) if number % 10]

@@ -44,7 +44,7 @@ _decode_run = msgspec.msgpack.Decoder(Pairs).decode
 
 
 class Engines:
-    """The engines in a data directory, or in a snapshot of one."""
+    """Presents the RocksDB and the LMDB of a data directory, or of a snapshot, as one `Engine`."""
 
     def __init__(
         self,
@@ -55,9 +55,10 @@ class Engines:
         memtable_bytes: int = 256 * 1024 * 1024,
         room_bytes: int | None = None,
     ) -> None:
-        """Opens the engines, which give space back within `room_bytes` of free space. Raises StorageError.
+        """Opens the engines in `path`. Raises StorageError.
 
-        The other limits are RocksDB's: LMDB has one file, and the system's page cache.
+        `room_bytes` is the free disk space that compactions may use. The other limits apply only to RocksDB: LMDB has one
+        file, and uses the system's page cache.
         """
         self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes, room_bytes)
         self._room_bytes = room_bytes
@@ -82,12 +83,12 @@ class Engines:
 
     @property
     def table_bytes(self) -> int:
-        """Size of the SSTables and the B-tree."""
+        """Returns the size of the SSTables and the B-tree's file together."""
         return self.lsm.table_bytes + (self.btree.file_bytes if self.btree else 0)
 
     @property
     def reserve_bytes(self) -> int:
-        """Returns the free space that the engines need to give space back (S12). Call it in a worker."""
+        """Returns the free disk space that the engines need to compact their files (S12). Call it in a worker."""
         of_lsm = self.lsm.reserve_bytes
         if self.btree is None:
             return of_lsm
@@ -202,7 +203,10 @@ class Engines:
         return run[: bisect_left(run, (upto, b""))], upto
 
     def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
-        """Returns the ranges of storage keys that `drop` would remove, in ascending order. Raises ReadFailed."""
+        """Returns the ranges of storage keys that have rows of the `wanted` bucket prefixes in the slots first <= slot < end.
+
+        The ranges ascend, and are those that `drop` would remove. Raises ReadFailed.
+        """
         return sorted({each for engine in self._all for each in engine.occupied(wanted, first, end)})
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
@@ -220,10 +224,12 @@ class Engines:
         return all(engine.empty() for engine in self._all)
 
     def begin_snapshot(self, directory: Path, previous: Path | None = None) -> Callable[[], None]:
-        """Pins the state of the last flush, which is quick. Call it by `Store.checkpoint`.
+        """Pins the state of the last flush, which is quick, and returns a function that completes the snapshot in
+        `directory`.
 
-        The result does the slow part, while flushes go on. Then `directory` opens like a data directory, and shares unchanged
-        files with the data and with the snapshot `previous`. Both raise FlushFailed and OSError.
+        Call it through `Store.checkpoint`. The returned function does the slow part, while flushes go on. Afterwards
+        `directory` opens like a data directory, and shares unchanged files with the data and with the snapshot `previous`.
+        Both calls raise FlushFailed and OSError.
         """
         directory.mkdir(parents=True, exist_ok=True)
         self.lsm.snapshot(directory / LSM_DIRECTORY)
@@ -243,7 +249,11 @@ class Engines:
             engine.close()
 
     def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
-        """The three steps of a flush. `runs` are the rows for the B-tree. Raises FlushFailed."""
+        """Commits a flush to both engines: writes the journal, has RocksDB take in `tables`, and then writes the B-tree.
+
+        `runs` are the rows for the B-tree. Without such rows and without an older journal, only RocksDB is written. Raises
+        FlushFailed.
+        """
         if not runs and not self._has_journal:
             tables.finish(position, stamp)
             return
@@ -301,7 +311,10 @@ class Engines:
 
 
 class _Writer:
-    """One flush. The rows for the B-tree wait in memory, where the frozen memtable has their records anyway."""
+    """Divides the rows of one flush between RocksDB and the B-tree.
+
+    The rows for the B-tree wait in memory, where the frozen memtable has their records anyway.
+    """
 
     def __init__(self, engines: Engines, tables: LsmWriter | BatchWriter) -> None:
         self._engines = engines
@@ -327,14 +340,17 @@ class _Writer:
 
 
 def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
-    """The parts of a journal: entries as in the commit log, numbered, and an empty run at the end."""
+    """Yields the bytes of a journal: one numbered entry for each run of rows, and an empty run that marks the end.
+
+    The entries have the format of the commit log.
+    """
     for number, run in enumerate([*runs, []]):
         payload = msgspec.msgpack.encode(run)
         yield header(payload, number, 0) + payload
 
 
 def decode_journal(data: bytes, name: str) -> Iterator[tuple[bytes, bytes]]:
-    """(storage key, record) of a journal. Raises EngineDamaged if a part is missing."""
+    """Yields the (storage key, record) pairs of a journal. Raises EngineDamaged if an entry is damaged or missing."""
     offset = 0
     with suppress(msgspec.DecodeError):
         for number, entry in enumerate(read_entries(data, name)):

@@ -38,14 +38,17 @@ class Table(NamedTuple):
 
 
 class LevelSizes(NamedTuple):
-    base_bytes: int  # of the first level below level 0
-    file_bytes: int  # that a compaction writes
-    compaction_bytes: int  # of the input of a compaction below level 0
+    base_bytes: int  # the target size of the first level below level 0
+    file_bytes: int  # the size of each file that a compaction writes
+    compaction_bytes: int  # the largest input of a compaction below level 0
     room_bytes: int  # The largest compaction needs so much free space.
 
 
 def level_sizes(memtable_bytes: int, room_bytes: int | None = None) -> LevelSizes:
-    """Returns the sizes that suit flushes of `memtable_bytes`, or smaller ones if a compaction has only `room_bytes`."""
+    """Returns the sizes of RocksDB's levels and files that suit flushes of `memtable_bytes`.
+
+    The sizes are smaller if a compaction may use only `room_bytes` of free space.
+    """
     # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
     base_bytes = max(_BASE_BYTES_MIN, COMPACTION_FILES // 2 * memtable_bytes)
     file_bytes = min(FILE_BYTES_MAX, base_bytes // 2)
@@ -83,7 +86,7 @@ class Levels:
         return max(self.top_compaction(base_level), max(deeper, default=0))
 
     def wide_tables(self, limit_bytes: int) -> list[Table]:
-        """Returns the tables below level 0 that overlap several in the next level, and exceed the limit together with them."""
+        """Returns the SSTables below level 0 that overlap several files of the next level, and exceed `limit_bytes` with them."""
         return [
             table
             for tables in self._levels.values()
@@ -93,14 +96,21 @@ class Levels:
         ]
 
     def bytes_below(self, first: bytes, last: bytes) -> int:
-        """Returns the size of the tables on which RocksDB would put a new one with these keys. It is 0 for level 0."""
+        """Returns the size of the SSTables that a new file with the keys first..last would overlap in the level directly
+        below it.
+
+        That is the highest level with keys in the range. The result is 0 if level 0 has such keys, or if no level has any.
+        """
         if any(table.first <= last and first <= table.last for table in self._top):
             return 0
         overlaps = (_size_of(self._overlap(level, first, last)) for level in sorted(self._levels))
         return next(filter(None, overlaps), 0)
 
     def borders(self, first: bytes, last: bytes, part_bytes: int) -> list[bytes]:
-        """Returns ascending keys that divide this range into parts with about `part_bytes` below level 0."""
+        """Returns ascending keys that divide the range first..last into parts with about `part_bytes` of SSTables each.
+
+        The files of level 0 do not count.
+        """
         tables = sorted(table for level in self._levels for table in self._overlap(level, first, last))
         borders = []
         size_bytes = 0

@@ -117,7 +117,7 @@ _Span = tuple[bytes, bytes]  # the first and the last key of a file
 
 
 class LsmEngine:
-    """A RocksDB in a directory of its own."""
+    """The `lsm` engine: a RocksDB in a directory of its own. Methods that `Engine` also has keep the contract given there."""
 
     # `get_now` uses these. An engine has more attributes than Python finds quickly without slots.
     __slots__ = ("__dict__", "_db", "_page_cache", "damage")
@@ -131,8 +131,11 @@ class LsmEngine:
         memtable_bytes: int = 256 * 1024 * 1024,
         room_bytes: int | None = None,
     ) -> None:
-        """At most `open_files_max` SSTables stay open. Others are opened when they are read. The levels have sizes that fit
-        flushes of `memtable_bytes`, and compactions within `room_bytes` of free space."""
+        """Opens or creates the database. Raises EngineDamaged, ForeignDirectory and UnknownFormat.
+
+        At most `open_files_max` SSTables stay open, and others are opened when they are read. The levels get sizes that suit
+        flushes of `memtable_bytes`, and with which a compaction fits into `room_bytes` of free space.
+        """
         self._path = Path(path)
         self._staging = self._path / _STAGING
         if not read_only:
@@ -161,9 +164,9 @@ class LsmEngine:
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
         self._ingest_options = IngestExternalFileOptions()
         self._ingest_options.set_move_files(True)
-        self._is_damaged = False  # as far as reads have seen
+        self._is_damaged = False  # A read or a compaction has failed.
         self.damage = Damage()
-        self._dropped: list[tuple[bytes, bytes]] = []  # ranges that may be only in RocksDB's memtable
+        self._dropped: list[tuple[bytes, bytes]] = []  # deleted ranges that may be only in RocksDB's memtable
         # These are such ranges of dropped slots. None may be lost before its flush, and none repeated after it (T4).
         self._dropped_slots: list[tuple[bytes, bytes]] = []
         # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
@@ -197,7 +200,11 @@ class LsmEngine:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
+        """Returns the record, or b"" for an absent key, if it can be read without a long wait for the disk. Otherwise returns
+        None.
+
+        It needs no lock, because no other thread runs Python during these calls, and a closed database raises.
+        """
         # hot path
         try:
             if not self._page_cache.is_warm:
@@ -239,12 +246,12 @@ class LsmEngine:
 
     @property
     def table_bytes(self) -> int:
-        """Size of all SSTables, with those that were compacted and are not deleted yet."""
+        """Returns the size of all SSTables, including those that were compacted but are not deleted yet."""
         return self._number("rocksdb.total-sst-files-size")
 
     @property
     def reserve_bytes(self) -> int:
-        """Returns the free space that its largest compaction needs. Call it in a worker."""
+        """Returns the free disk space that RocksDB's largest compaction needs. Call it in a worker."""
         if self.margin_bytes:  # Files from before, or a backlog in level 0, may not fit the room.
             with self._lock.unless_exclusive() as is_held:
                 if is_held and self._is_open:
@@ -254,13 +261,16 @@ class LsmEngine:
 
     @property
     def margin_bytes(self) -> int:
-        """Returns the part of `reserve_bytes` that is for the input of the compaction before (levels.py)."""
+        """Returns the part of `reserve_bytes` that is kept for the previous compaction, whose input may still be on the disk.
+
+        It is 0 unless the levels were made smaller to fit the disk (levels.py).
+        """
         room_bytes = self._sizes.room_bytes
         return room_bytes // 2 if room_bytes < min(self._reserve_bytes_max, self.table_bytes) else 0
 
     @property
     def cache_bytes(self) -> int:
-        """Memory for blocks of SSTables, with their indexes and filters."""
+        """Returns the memory that RocksDB's block cache uses now, including indexes and filters."""
         return self._number("rocksdb.block-cache-usage")
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
@@ -346,7 +356,7 @@ class LsmEngine:
                 self._compact_if_room()
 
     def wait_for_compactions(self) -> None:
-        """Returns when RocksDB has compacted what it can, or after some seconds."""
+        """Blocks until RocksDB has compacted what it can, but at most for some seconds."""
         with self._lock:
             self._compactions.wait()
 
@@ -377,7 +387,10 @@ class LsmEngine:
             shutil.rmtree(directory, ignore_errors=True)  # else the next start removes it
 
     def give_up_lost(self) -> None:
-        """From now on, the rows of the lost ranges are absent. The next start makes the summaries anew. Raises FlushFailed."""
+        """Accepts the loss of the rows in damaged ranges, durably: from now on they count as absent.
+
+        The next start rebuilds the summaries. Raises FlushFailed.
+        """
         self.damage.set_lost([ALL_SUMMARIES])
         self.flush().finish(self._position, self._stamp)
 
@@ -394,21 +407,24 @@ class LsmEngine:
             link_snapshot(self._path, directory, _tables_in)
 
     def close(self) -> None:
-        """Raises FlushFailed if a compaction has ended all writing."""
+        """Closes the database. Raises FlushFailed after closing if a failed compaction had stopped all writing."""
         with self._links, _flushing():
             self._db.close()
 
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
-        """Brings into the page cache a finished file, and the blocks by which `ingest` finds its level.
+        """Reads a finished SSTable into the page cache, and also the blocks by which `ingest` finds its level.
 
-        RocksDB's writer drops its file from that cache, though it has the newest records. The next compaction would read
-        it anyway."""
+        RocksDB's writer drops its file from that cache, although the file has the newest records. The next compaction would
+        read it anyway.
+        """
         read_whole(str(file))
         with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
     def ingest(self, files: Mapping[Path, _Span], position: int, stamp: int, btree_position: int) -> None:
-        """Takes in the files of a flush, all in one step. Each comes with its first and its last key."""
+        """Adds the SSTables of a flush to the database in one atomic step. `files` has the first and the last key of each
+        file.
+        """
         with self._lock, self._noting_damage():
             for first, last in files.values():
                 self._compactions.keep_in_level_0(first, last)
@@ -420,7 +436,10 @@ class LsmEngine:
         self.btree_position = btree_position
 
     def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
-        """Takes in the rows of a flush, all in one step. It holds the interpreter lock to copy them, but not to sync."""
+        """Writes the batch of a flush to RocksDB's memtable in one atomic step, and has RocksDB flush it to disk.
+
+        It holds the interpreter lock to copy the rows, but not to sync.
+        """
         with self._lock, self._noting_damage():
             self._db.write(batch, self._unlogged)
             self._db.flush()
@@ -432,7 +451,7 @@ class LsmEngine:
     def meta_rows(
         self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
     ) -> dict[bytes, bytes]:
-        """The last rows of a flush, in ascending order."""
+        """Returns the rows that end each flush, in ascending order: the log position, any lost ranges, and the record sizes."""
         lost = [*self.damage.lost, *newly_lost]
         meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
         rows = {_META_KEY: meta}
@@ -443,7 +462,10 @@ class LsmEngine:
         return rows
 
     def _number(self, name: str) -> int:
-        """The event loop asks, too. So it gets the last value while the database is closed, and does not wait."""
+        """Returns an integer property of RocksDB.
+
+        While the database is closed, it returns the last known value without waiting, because the event loop calls it, too.
+        """
         with self._lock.unless_exclusive() as is_held:
             if is_held and self._is_open:
                 self._numbers[name] = self._db.property_int_value(name) or 0
@@ -461,7 +483,11 @@ class LsmEngine:
         self._is_open = True
 
     def _start_compactions(self) -> None:
-        """Raises EngineDamaged."""
+        """Reshapes the files whose compaction would not fit on the disk, and then turns automatic compactions on if there is
+        room.
+
+        Raises EngineDamaged if RocksDB fails meanwhile.
+        """
         try:
             has_shrunk = self._shrink_level_0()
             with suppress(ReadFailed), self._reading():  # It notes the damage, which a salvage then removes.
@@ -498,7 +524,11 @@ class LsmEngine:
             self._compactions.start_if_room()
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
-        """It forgets void ranges that are not flushed. If the database does not open, it serves reads until the next try."""
+        """Closes the database, calls `while_closed`, and opens it again. With `pause`, automatic compactions stay off.
+
+        Deletions of ranges that were not flushed are lost, except those of dropped slots. If the database does not open for
+        writing, the error is raised, and the database serves reads until the next try.
+        """
         if free_bytes(self._path) < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         with self._lock.exclusive():
@@ -521,7 +551,10 @@ class LsmEngine:
 
     @contextmanager
     def _noting_damage(self) -> Iterator[None]:
-        """After a compaction has met damage, each write repeats its error."""
+        """Notes the damaged SSTables that an error of the `with` block names, and raises the error again.
+
+        After a compaction has met damage, each write repeats its error.
+        """
         try:
             yield
         except Exception as error:  # rocksdict raises bare Exception
@@ -532,7 +565,7 @@ class LsmEngine:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """Raises ReadFailed if the engine cannot read."""
+        """Holds the shared lock during the `with` block, and turns any error in it into ReadFailed."""
         try:
             with self._lock:
                 yield
@@ -549,7 +582,7 @@ class LsmEngine:
 
     @contextmanager
     def _iterate(self, end: bytes, reads_much: bool = False) -> Iterator[LsmIterator]:
-        """An iterator over the storage keys below `end`."""
+        """Provides an iterator over the keys below `end` for a `with` block, in which errors become ReadFailed."""
         with self._reading(), closing(LsmIterator(self._ahead, min(end, _META_KEY), reads_much)) as keys:
             yield keys
 
@@ -571,6 +604,7 @@ class LsmEngine:
                 config.unlink()
 
     def _read_meta(self) -> tuple[int, int, int]:
+        """Loads the lost ranges, and returns the last flush's log position, its greatest timestamp, and `btree_position`."""
         try:
             (meta,) = self.get_many([_META_KEY])
             if meta.startswith(FORMAT.to_bytes(2)):
@@ -591,7 +625,7 @@ class LsmEngine:
 
 
 class LsmWriter:
-    """The SSTables of one flush."""
+    """Writes the rows of one flush to new SSTables, and has RocksDB ingest these files."""
 
     def __init__(self, engine: LsmEngine, stem: Path, options: Options) -> None:
         self._engine = engine
@@ -610,7 +644,10 @@ class LsmWriter:
             self._write(records)
 
     def replacement(self) -> BatchWriter | None:
-        """Returns a writer of a batch if one sync of the ingestion takes long, and longer than that whole batch would."""
+        """Times one sync, and returns a BatchWriter to replace this writer if the disk is slow. Otherwise returns None.
+
+        The disk is slow if the sync takes longer than _SLOW_SYNC_S, and longer than to write all rows as a batch would.
+        """
         began_s = perf_counter()
         with _flushing():
             sync_path(self._stem.parent)
@@ -647,8 +684,12 @@ class LsmWriter:
                 del writer[key]
 
     def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
-        """Whether the summaries follow upon the records of few slots, as when slots move (T4). Without them, the file overlaps
-        few others, and RocksDB puts it into a deep level at once."""
+        """Returns whether `records` begin the summaries, and should go into a new file. It also notes the slots of other
+        records.
+
+        That is so if the flush has had many records of few slots, as when slots move (T4). Without the summaries, their file
+        overlaps few others, and RocksDB puts it into a deep level at once.
+        """
         if not records or records[0][0] < SUMMARY_KEYS:
             self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]
             return False
@@ -664,7 +705,7 @@ class LsmWriter:
 
 
 class BatchWriter:
-    """The rows of one flush, in memory. It takes the place of an `LsmWriter` while syncs are slow."""
+    """Collects the rows of one flush in a write batch in memory. It replaces an `LsmWriter` while syncs are slow."""
 
     def __init__(self, engine: LsmEngine) -> None:
         self._engine = engine
@@ -692,7 +733,7 @@ class BatchWriter:
 
 @contextmanager
 def _flushing() -> Iterator[None]:
-    """Raises FlushFailed for any error."""
+    """Turns any error of the `with` block into FlushFailed."""
     try:
         yield
     except Exception as error:  # rocksdict raises bare Exception
@@ -701,7 +742,10 @@ def _flushing() -> Iterator[None]:
 
 @contextmanager
 def _links_to(path: Path) -> Iterator[str]:
-    """A directory with links to the files of an engine. rocksdict writes its config even where it should only read."""
+    """Provides a temporary directory with symbolic links to the files of an engine, without its config file.
+
+    rocksdict writes its config even where it should only read.
+    """
     with TemporaryDirectory(prefix="ringwise-") as directory:
         for file in path.absolute().glob("*"):
             if file.name != _CONFIG:

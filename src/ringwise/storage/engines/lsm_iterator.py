@@ -29,7 +29,7 @@ CALLS = 8  # of the system, at most, for the blocks of one file
 
 
 class ReadAhead:
-    """For one open database."""
+    """Reads blocks of one database's SSTables into the page cache, before an iterator needs them."""
 
     def __init__(self, db: Rdict, page_cache: PageCacheWatch) -> None:
         self.db = db
@@ -40,11 +40,14 @@ class ReadAhead:
 
     @property
     def version(self) -> int:
-        """Changes with the set of files."""
+        """Returns a number that changes whenever the database's set of files changes."""
         return self.db.property_int_value("rocksdb.current-super-version-number") or 0
 
     def read(self, start: bytes, end: bytes, size_bytes: int) -> bytes:
-        """Reads about so many bytes of each level. Returns the key, at most `end`, below which an iterator needs no disk."""
+        """Reads about `size_bytes` of each level into the page cache, from the key `start` on.
+
+        Returns the key, at most `end`, below which an iterator now needs no disk.
+        """
         inside: list[bytes] = []
         now_s = monotonic()
         for tables in self.levels().runs:
@@ -79,15 +82,22 @@ class ReadAhead:
 
 
 class LsmIterator:
-    """The keys below `end`, ascending. Call `seek` first. `key`, `value` and `next` are rocksdict's own, and `key` returns None
-    at the end of a stretch. `valid` then begins the next one, and raises if it meets damage."""
+    """Iterates over the keys below `end` in ascending order, in stretches that it first reads into the page cache.
+
+    Call `seek` first. `key`, `value` and `next` are rocksdict's own, and `key` returns None at the end of a stretch. `valid`
+    then begins the next stretch, and raises if it meets damage.
+    """
 
     key: Callable[[], bytes]
     value: Callable[[], bytes]
     next: Callable[[], None]
 
     def __init__(self, ahead: ReadAhead, end: bytes, reads_much: bool = False) -> None:
-        """`reads_much`: so a long stretch is cheaper than many short ones, even if it has rows that are jumped over."""
+        """Makes the iterator, and reads nothing yet.
+
+        With `reads_much`, each seek reads far ahead. For a caller that reads many rows, one long stretch is cheaper than many
+        short ones, even if it has rows that are skipped.
+        """
         self._ahead = ahead
         self._first_bytes = BYTES_MAX // 2 if reads_much else FIRST_BYTES
         self._end = end
@@ -109,7 +119,7 @@ class LsmIterator:
         return True
 
     def close(self) -> None:
-        """The database cannot close while one of its iterators exists, as in the traceback of an error."""
+        """Releases RocksDB's iterator. The database cannot close while an iterator exists, as in the traceback of an error."""
         vars(self).clear()
 
     def _begin(self, start: bytes, size_bytes: int) -> None:

@@ -58,7 +58,10 @@ def _manifest_of(source: Path) -> tuple[str, bytes]:
 
 
 def _share(table: Path, target: Path) -> None:
-    """Links a file, or copies it where there are no hard links. It replaces a copy of a file that has grown since."""
+    """Makes `target` a hard link to the SSTable, or a copy if the file system has no hard links.
+
+    An existing target stays if it has the same size, and is replaced otherwise.
+    """
     if target.exists() and target.stat().st_size == table.stat().st_size:
         return
     target.unlink(missing_ok=True)

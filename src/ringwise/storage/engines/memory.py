@@ -56,34 +56,38 @@ class _Entry(msgspec.Struct, gc=False):
 
 
 class MemoryBucket:
-    """The entries of one incarnation of a bucket."""
+    """Keeps the compressed records of one `memory` bucket, and chooses the entries to evict. A flushed bucket gets a new
+    object.
+    """
 
     def __init__(self, rules: BucketRules, is_empty: bool, to_train: list[MemoryBucket]) -> None:
         self.rules = rules
         self.size_bytes = 0
         self.compressor = Compressor(has_samples=partial(to_train.append, self))
-        self.loaded_upto = POSITIONS_END if is_empty else 0  # position: the snapshot was read so far
-        self.has_other_rows = bytearray(ALL_SLOTS)  # by slot: linearizable or damaged ones, which are no entries
+        self.loaded_upto = POSITIONS_END if is_empty else 0  # The snapshot is loaded up to this position.
+        # A slot has a 1 if it may have rows that are no entries, such as linearizable or damaged ones.
+        self.has_other_rows = bytearray(ALL_SLOTS)
         self.entries: list[_Entry] = []
         self._shards: list[dict[bytes, _Entry]] = [{} for _ in range(SHARDS)]  # small ones grow without a pause
-        self._too_large: dict[bytes, _Entry] = {}  # they go first, or each would empty the bucket
+        # These entries exceed the limit alone. They are evicted first, or each would empty the bucket.
+        self._too_large: dict[bytes, _Entry] = {}
         self._uses = 0
         self._victim_rank = 0
         self._rng = random.Random(0)
 
     def get(self, slot: int, row_key: bytes) -> bytes | None:
-        """The record; b"" if there is surely none; None if the rest of the store has to tell."""
+        """Returns the key's record, b"" if the key is surely absent, or None if the rest of the store has to be asked."""
         entry = self._shards[slot % SHARDS].get(row_key)
         if entry is not None:
             return self._record(entry)
         return None if self.has_other_rows[slot] or slot >= self.loaded_upto >> POSITION_BITS else b""
 
     def row_keys(self, slot: int) -> list[bytes]:
-        """Those of a slot, among those of the other slots of its shard."""
+        """Returns the row keys of a slot, mixed with those of the other slots in its shard."""
         return list(self._shards[slot % SHARDS])
 
     def use(self, slot: int, row_key: bytes) -> None:
-        """Notes a read or a write of the key."""
+        """Notes a read or a write of the key, for the LRU and LFU rankings."""
         entry = self._shards[slot % SHARDS].get(row_key)
         if entry is not None:
             self._uses += 1
@@ -92,7 +96,11 @@ class MemoryBucket:
             entry.rank = self._victim_rank + entry.uses
 
     def put(self, slot: int, row_key: bytes, record: bytes) -> None:
-        """b"" removes the key."""
+        """Stores the record as the key's entry, and notes a use of the key.
+
+        The record b"" removes the entry. So does a linearizable record, which must never be evicted, and is kept by the rest
+        of the store.
+        """
         shard = self._shards[slot % SHARDS]
         entry = shard.get(row_key)
         if not record or is_linearizable(record):
@@ -121,12 +129,12 @@ class MemoryBucket:
             last.index = entry.index
 
     def spill(self, slot: int, row_key: bytes) -> None:
-        """An entry becomes an ordinary row of the store."""
+        """Removes the key's entry, and notes that the rest of the store may still have the key as an ordinary row."""
         self.remove(self._shards[slot % SHARDS][row_key])
         self.has_other_rows[slot] = True
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
-        """(slot, row key, record) of the next entry to evict; None if the bucket is within its limit."""
+        """Returns (slot, row key, record) of the next entry to evict, or None if the bucket is within its limit."""
         if self.size_bytes <= self.rules.max_mb << 20:
             return None
         if self._too_large:
@@ -153,7 +161,7 @@ class MemoryEngine:
         peek: Callable[[int, bytes], bytes | None],
     ) -> None:
         self.buckets: dict[bytes, MemoryBucket] = {}  # by prefix; changed in place
-        self.unlogged: set[bytes] = set()  # prefixes
+        self.unlogged: set[bytes] = set()  # the prefixes of the buckets whose log is off
         self._worker = worker
         self._walks = walks
         self._reads = reads
@@ -165,7 +173,10 @@ class MemoryEngine:
         self._loading = 0  # the listing and the reads of a page that are under way
 
     def set_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """The buckets from now on, by prefix. The `fresh` ones have no rows yet."""
+        """Sets which `memory` buckets exist, and their rules, by prefix. The other buckets are freed in the background.
+
+        A new bucket loads its snapshot from the disk, unless it is among the `fresh` ones, which have no rows yet.
+        """
         self._ended += [self.buckets.pop(prefix) for prefix in list(self.buckets) if prefix not in rules]
         for prefix, each in rules.items():
             if prefix not in self.buckets:
@@ -175,13 +186,16 @@ class MemoryEngine:
         self._to_load = [prefix for prefix, each in reversed(self.buckets.items()) if each.loaded_upto < POSITIONS_END]
 
     def put_many(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Rows of one incarnation, of any engine."""
+        """Stores rows that all belong to one bucket. It does nothing if that is no `memory` bucket."""
         if row_keys and (bucket := self.buckets.get(row_keys[0][:BUCKET_BYTES])):
             for slot, row_key, record in zip(slots, row_keys, records, strict=True):
                 bucket.put(slot, row_key, record)
 
     def as_logged(self, chunk: bytes) -> bytes:
-        """With the log off, a write is logged as an eviction. So a crash loses the key, and brings no old value back."""
+        """Returns the chunk for the commit log, in which each write to a bucket whose log is off has become an eviction.
+
+        So a crash loses the key, and brings no old value back. Linearizable keys are still logged with their records.
+        """
         if not any(prefix in chunk for prefix in self.unlogged):
             return chunk
         columns = decode_chunk(chunk)

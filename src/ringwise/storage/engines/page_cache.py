@@ -31,7 +31,7 @@ _THREAD = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 
 
 class PageCacheWatch:
-    """For one engine."""
+    """Times the reads of one engine, and tells by `is_warm` whether they are fast enough for the event loop."""
 
     def __init__(self) -> None:
         self.is_warm = False
@@ -44,7 +44,7 @@ class PageCacheWatch:
 
     @contextmanager
     def in_worker(self, count: int) -> Iterator[None]:
-        """Around so many reads."""
+        """Times the `count` reads that a worker makes in the `with` block, and updates `is_warm`."""
         before = _faults()
         began_s = perf_counter()
         is_quick = False
@@ -64,6 +64,7 @@ class PageCacheWatch:
             self.is_warm = self._reads >= WARM_READS and (self.is_warm or began_s >= self._paid_s)
 
     def read_on_loop(self, took_s: float) -> None:
+        """Notes how long a read on the event loop has taken, and clears `is_warm` if the loop waits too much for the disk."""
         if took_s < SLOW_S:
             self._long_reads = 0
             return
@@ -82,6 +83,6 @@ class PageCacheWatch:
 
 
 def _faults() -> int:
-    """Grows when this thread reads from a disk, through a mapped file or by a call."""
+    """Returns a counter that grows when this thread reads from a disk, through a mapped file or by a system call."""
     usage = resource.getrusage(_THREAD)
     return usage.ru_majflt + usage.ru_inblock

@@ -15,18 +15,18 @@ UNIT_BYTES = 512 * 1024  # smaller records are limited by their number
 
 
 class RecordSizes:
-    """One byte for each slot, in units."""
+    """Remembers the size of the largest record that each slot has had, as one byte in units of UNIT_BYTES."""
 
     def __init__(self, saved: bytes = b"") -> None:
         self._units = bytearray(saved.ljust(ALL_SLOTS, b"\0"))
         self.has_large = any(saved)
 
     def encode(self) -> bytes:
-        """Empty if no record was large."""
+        """Returns the table as a flush stores it, or b"" if no record was large."""
         return bytes(self._units.rstrip(b"\0"))
 
     def note(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        """Takes (storage key, record)."""
+        """Updates the table with the sizes of these (storage key, record) pairs."""
         for key, record in pairs:
             if len(record) >= UNIT_BYTES:
                 slot = _slot_of(key)
@@ -37,7 +37,7 @@ class RecordSizes:
         return self._units[_slot_of(key)] > 0
 
     def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """The keys up to the one with which the records may reach READ_BYTES."""
+        """Returns the first keys to read in one call: up to the key with which the records may reach READ_BYTES."""
         left = READ_BYTES // UNIT_BYTES
         for count, key in enumerate(keys if self.has_large else (), 1):
             left -= self._units[_slot_of(key)]

@@ -10,7 +10,7 @@ WAIT_S = 0.5  # for the holders to leave; reads of clients wait meanwhile
 
 
 class SharedLock:
-    """As a context manager, it is held together with others."""
+    """A readers-writer lock. A plain `with` holds it shared, and `exclusive` holds it alone."""
 
     def __init__(self) -> None:
         self._mutex = threading.RLock()
@@ -32,7 +32,7 @@ class SharedLock:
 
     @contextmanager
     def unless_exclusive(self) -> Iterator[bool]:
-        """Never waits. Gives whether it is held, which it is not while a thread holds it alone."""
+        """Holds the lock shared for a `with` block, and yields True. Yields False at once if a thread holds the lock alone."""
         with self._mutex:
             is_held = not self._is_exclusive
             self._holders += is_held
@@ -44,7 +44,7 @@ class SharedLock:
 
     @contextmanager
     def exclusive(self) -> Iterator[None]:
-        """Raises TimeoutError if a holder stays for long."""
+        """Holds the lock alone for a `with` block. Raises TimeoutError if the other holders do not leave within WAIT_S."""
         with self._changed:
             self._changed.wait_for(lambda: not self._is_wanted)
             self._is_wanted = True

@@ -28,8 +28,11 @@ _UNREADABLE = OSError, IndexError, ValueError, OverflowError, struct_error, zsta
 
 
 def read_blocks(path: str, start: bytes, size_bytes: int) -> bytes | None:
-    """Reads the blocks from this key on: about so many bytes, and at least two. Returns a greater key below which an iterator
-    needs no other block, or None if the file has no further ones."""
+    """Reads the SSTable's blocks from the key `start` on into the page cache: about `size_bytes`, and at least two blocks.
+
+    Returns a greater key below which an iterator needs no other block. Returns None if the file has no further blocks, or
+    cannot be read.
+    """
     with suppress(*_UNREADABLE), _opened(path) as file:
         top = _top_level(path)
         first_partition = top.find(start)
@@ -66,7 +69,7 @@ class _Index:
         self.count: int = count if self._starts_at > 0 else 0  # a file may have only removed ranges
 
     def find(self, key: bytes) -> int:
-        """The number of the block that would have the key; `count` if it is behind all."""
+        """Returns the number of the block that would have the key, or `count` if the key is behind all blocks."""
         return bisect_left(range(self.count), key, key=self.key)
 
     def key(self, number: int) -> bytes:
@@ -126,14 +129,14 @@ def _decode_index(stored: bytes) -> _Index:
 
 
 def _extent(data: bytes, at: int) -> tuple[tuple[int, int], int]:
-    """Where a block begins and ends in the file; and the place in `data` behind these numbers."""
+    """Decodes the block handle at index `at` of `data`. Returns the block's (begin, end) in the file, and the index behind it."""
     offset, at = _number(data, at)
     size, at = _number(data, at)
     return (offset, offset + size + _TRAILER_BYTES), at
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:
-    """A number with seven bits in each byte, the lowest first; and the place behind it."""
+    """Decodes the varint at index `at` (seven bits in each byte, the lowest first). Returns it, and the index behind it."""
     number = shift = 0
     while data[at] & 0x80:
         number = number | (data[at] & 0x7F) << shift
@@ -143,7 +146,10 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _from_lz4(data: bytes, at: int) -> bytes:
-    """An LZ4 block is a series of literal bytes, each followed by a copy of earlier ones."""
+    """Decompresses the LZ4 block that begins at index `at`, up to about _INDEX_BYTES_MAX.
+
+    Such a block is a series of literal bytes, each followed by a copy of earlier bytes.
+    """
     plain = bytearray()
     while len(plain) <= _INDEX_BYTES_MAX:
         literal = data[at] >> 4

@@ -60,7 +60,11 @@ def check_directory(path: Path, progress: Progress) -> list[Finding]:
 
 @contextmanager
 def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Finding]:
-    """Adds a finding. An error of the block becomes its text, so that the other parts are checked, too."""
+    """Appends a finding for `part`, and yields it to the `with` block.
+
+    If the block raises an error that shows damage, the finding gets its text and the `remedy`, and the caller goes on to
+    check the other parts.
+    """
     finding = Finding(part)
     findings.append(finding)
     try:

@@ -20,7 +20,7 @@ ENTRY = Struct(f">{SECTION_BYTES}sQ")
 
 
 def sections_in(contents: bytes, slots: range) -> dict[bytes, int]:
-    """The hash of each section of these slots, in ascending order."""
+    """Returns the hashes that a snapshot's table of contents has for these slots, by section (slot and bucket), ascending."""
     entries = range(0, len(contents), ENTRY.size)
     first, end = (
         ENTRY.size * bisect_left(entries, slot.to_bytes(2), key=lambda at: contents[at : at + 2])
@@ -34,6 +34,9 @@ def bucket_of(section: bytes) -> bytes:
 
 
 def key_ranges(sections: Iterable[bytes], wanted: Container[bytes]) -> list[tuple[bytes, bytes]]:
-    """The ranges of storage keys that have the wanted ones of a snapshot's sections. Neighbours share one, which saves seeks."""
+    """Returns the (start, end) ranges of storage keys that cover the `wanted` sections among the ascending `sections`.
+
+    A section is the rows of one bucket in one slot. Neighbouring sections share a range, which saves seeks.
+    """
     runs = [list(run) for is_wanted, run in groupby(sections, wanted.__contains__) if is_wanted]
     return [(run[0], (int.from_bytes(run[-1]) + 1).to_bytes(SECTION_BYTES)) for run in runs]

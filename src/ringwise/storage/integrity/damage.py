@@ -18,17 +18,20 @@ _TABLE = re.compile(r"/(\d+)\.sst")
 
 
 def is_corruption(error: BaseException) -> bool:
-    """Whether RocksDB has read wrong bytes. After other errors, the disk may still give the right ones."""
+    """Returns whether the error says that RocksDB has read wrong bytes. After other errors, a later read may succeed."""
     return "Corruption" in str(error)
 
 
 def damaged_tables(error: BaseException) -> frozenset[int]:
-    """The numbers of the SSTables that an error of RocksDB calls damaged."""
+    """Returns the file numbers of the SSTables that an error of RocksDB calls damaged."""
     return frozenset(map(int, _TABLE.findall(str(error)))) if is_corruption(error) else frozenset()
 
 
 class Damage:
-    """Several threads use it, so its values are replaced, and never changed. The checks raise BlockDamaged."""
+    """Records an engine's damaged files, and the ranges of keys that were lost with them.
+
+    Several threads use it, so its values are replaced, and never changed in place.
+    """
 
     def __init__(self) -> None:
         self.tables: frozenset[int] = frozenset()  # SSTables that wait for `Engine.salvage`
@@ -50,19 +53,22 @@ class Damage:
         return any(each.covers(key) for each in self.lost)
 
     def check_records(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """For the result of `Engine.get_many`."""
+        """Raises BlockDamaged if a key that a read has found absent lies in a lost range. Hints are exempt."""
         for key, record in zip(keys, records, strict=True) if self.lost else ():
             if not record and not key.startswith(HINTS.prefix, 2):
                 self.check_range(key, key + b"\0")
 
     def check_range(self, start: bytes, end: bytes) -> None:
-        """For a listing of start <= storage key < end."""
+        """Raises BlockDamaged if the storage keys start <= key < end overlap a lost range of records."""
         for each in self.lost:
             if start < each.end and each.start < end and each.slots:
                 raise _unknown(each)
 
     def check_walk(self, live: Collection[bytes], start: int, end: int, wanted: bytes) -> None:
-        """For a page of `Engine.rows`, which has start <= position < end."""
+        """Raises BlockDamaged if a listing of the positions start <= position < end covers a wanted slot with lost records.
+
+        The arguments are those of `Engine.rows`. A listing of hints alone never fails.
+        """
         if self.lost and any(prefix != HINTS.prefix for prefix in live):
             first, last = slots_of_range(start, end)
             for each in self.lost:

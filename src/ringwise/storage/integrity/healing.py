@@ -29,7 +29,10 @@ SLOTS_AT_ONCE = 1024
 
 
 class Healing:
-    """The `Losses` of one store (core/local/lost_range.py)."""
+    """Has damaged files salvaged, and tracks the lost ranges until other owners have refilled them.
+
+    It implements `Losses` (core/local/lost_range.py) for one store.
+    """
 
     def __init__(
         self,
@@ -43,7 +46,7 @@ class Healing:
         rewrite_cached: Callable[[LostRange], Iterator[None]],
     ) -> None:
         self.to_refill: list[LostRange] = []
-        self.is_preparing = False  # the refill of lost ranges
+        self.is_preparing = False  # The refill of lost ranges is being prepared.
         self.holds_flushes = False
         self._engine = engine
         self._damage = engine.damage
@@ -78,7 +81,9 @@ class Healing:
         self._end_after_flush(self._noticed, lost)
 
     def step(self, is_flushing: bool) -> None:
-        """Does about a millisecond of work, if there is any."""
+        """Does the next short step of healing, if any: starts the salvage of damaged files, or prepares the refill of lost
+        ranges.
+        """
         damage = self._damage
         self.is_preparing = False
         if damage.incurable:
@@ -113,7 +118,11 @@ class Healing:
         )
 
     def _prepare_refill(self) -> Iterator[None]:
-        """The slots of a lost range cannot be listed, so their summaries stay unknown until it ends."""
+        """Prepares each lost range for its refill by other owners, in short steps, and adds it to `to_refill`.
+
+        It writes the cached records of the range again, and marks the summaries of its slots as unknown. These slots cannot
+        be listed, so their summaries stay unknown until the range is refilled.
+        """
         for lost in self._damage.lost:
             has_summaries = lost.end > SUMMARY_KEYS
             for slot in range(ALL_SLOTS) if has_summaries else lost.slots:

@@ -48,8 +48,10 @@ def check_manifest(file: Path) -> None:
 
 
 def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int) -> bytes:
-    """The manifest with one more edit. `levels` has the level of each SSTable to remove, by its number. New files get numbers
-    from `next_number` on."""
+    """Returns the manifest with one more edit, which removes SSTables.
+
+    `levels` has the level of each SSTable to remove, by its number. New files get numbers from `next_number` on.
+    """
     numbers = [_NEXT_FILE_NUMBER, next_number]
     for number, level in sorted(levels.items()):
         numbers += [_DELETED_FILE, level, number]
@@ -104,7 +106,7 @@ def _level_0(manifest: bytes) -> list[_Listed] | None:
 
 
 def _parts(manifest: bytes) -> Iterator[bytes]:
-    """Yields the content of each record."""
+    """Yields the payload of each record in the manifest, without its header."""
     for start in range(0, len(manifest), BLOCK_BYTES):
         block = BytesIO(manifest[start : start + BLOCK_BYTES])
         while len(header := block.read(_header.size)) == _header.size:
@@ -113,7 +115,10 @@ def _parts(manifest: bytes) -> Iterator[bytes]:
 
 
 def _read_description(stream: BytesIO) -> int:
-    """Reads the size, the bounds of the keys and of the sequence numbers, and the fields of a new file. Returns its epoch."""
+    """Reads past the description of a new file in a manifest edit, and returns the file's epoch.
+
+    The description has the size, the bounds of the keys and of the sequence numbers, and tagged fields.
+    """
     for read in _read_number, _read_string, _read_string, _read_number, _read_number:
         read(stream)
     fields = {}
@@ -155,7 +160,7 @@ def _varint(number: int) -> bytes:
 
 
 def _checksum(data: bytes) -> int:
-    """CRC-32C, masked as RocksDB stores it. An edit has a few bytes, so it needs no table."""
+    """Returns the CRC-32C of the data, masked as RocksDB stores it. An edit has few bytes, so no lookup table is needed."""
     crc = _U32
     for byte in data:
         crc ^= byte

@@ -40,10 +40,13 @@ Row = tuple[bytes, bytes]  # b"" removes the key
 
 
 class Salvage:
-    """One attempt. Its methods raise OSError, EngineDamaged, and the bare Exception of rocksdict."""
+    """One attempt to replace a damaged RocksDB by a copy that has all readable rows, but not the damaged files.
+
+    Its methods raise OSError, EngineDamaged, and the bare Exception of rocksdict.
+    """
 
     def __init__(self, original: Rdict, path: Path, directory: Path, options: Options) -> None:
-        """The original is in `path`. The copy is made in `directory`, which the caller removes."""
+        """Sets up the salvage of the `original` database in `path`. The copy is made in `directory`, which the caller removes."""
         self.lost: list[LostRange] = []
         self._original = original
         self._path = path
@@ -51,7 +54,10 @@ class Salvage:
         self._options = options
 
     def prepare(self, tables: frozenset[int], meta: Callable[[list[LostRange]], Mapping[bytes, bytes]]) -> None:
-        """Makes the copy, without these SSTables and others that prove damaged. `meta` returns the rows behind the summaries."""
+        """Makes the copy of the database without the SSTables with these numbers, and without others that prove damaged.
+
+        `meta` gets the lost ranges, and returns the meta rows that the copy has to store.
+        """
         while True:
             try:
                 self._make_copy(tables, meta)
@@ -85,7 +91,10 @@ class Salvage:
                 copy.flush()
 
     def _link_without(self, tables: frozenset[int]) -> list[tuple[bytes, bytes]]:
-        """Returns the ranges of keys that these SSTables span, in ascending order, and without overlaps."""
+        """Fills the copy's directory with hard links to the original's SSTables, and with a manifest that lacks `tables`.
+
+        Returns the ranges of keys that the removed SSTables span, in ascending order and without overlaps.
+        """
         manifest = b""
         while manifest != (latest := (source := manifest_in(self._path)).read_bytes()):  # a compaction has ended
             manifest = latest
@@ -109,7 +118,7 @@ class Salvage:
         return spans
 
     def _differences(self, copy: Rdict, start: bytes, end: bytes) -> Iterator[Row]:
-        """The rows that make the copy equal to the original."""
+        """Yields the (key, value) rows that make the copy equal to the original from `start` to `end`. The value b"" deletes."""
         originals = self._readable_rows(start, end)
         behind_all = (end, b"")
         original = next(originals, behind_all)
@@ -126,7 +135,10 @@ class Salvage:
                 yield key, right
 
     def _look_up(self, key: bytes) -> bytes:
-        """A higher level may have the key, or the filter of the damaged file may rule it out. Otherwise it is unknown: b""."""
+        """Returns the original's value for a key in a lost range, or b"" if the key is absent or cannot be read.
+
+        The read can succeed if a higher level has the key, or if the filter of the damaged file rules it out.
+        """
         try:
             (value,) = self._original.get([key]) or []
         except Exception as error:
@@ -136,7 +148,10 @@ class Salvage:
         return value or b""
 
     def _readable_rows(self, start: bytes, end: bytes) -> Iterator[Row]:
-        """Those of the original. A range that cannot be read is in `lost` before the row behind it comes."""
+        """Yields the original's readable rows from `start` to `end`.
+
+        Each range that cannot be read is added to `lost` before the next row is yielded.
+        """
         while start < end:
             try:
                 for row in _rows(self._original, start, end):
@@ -150,7 +165,10 @@ class Salvage:
             start = self.lost[-1].end
 
     def _end_of_damage(self, start: bytes, end: bytes) -> bytes:
-        """The next key from which the original can be read, or `end`. Keys count as numbers: steps double, and then halve."""
+        """Returns the first key behind `start` from which the original can be read again, or `end` if there is none.
+
+        The search treats keys as numbers: its steps double, and then halve.
+        """
         low, last = (int.from_bytes(key[:_PREFIX_BYTES].ljust(_PREFIX_BYTES, b"\0")) for key in (start, end))
         high = last
         step = 1
@@ -173,7 +191,7 @@ class Salvage:
         return True
 
     def _write(self, name: str, rows: Iterable[Row]) -> list[str]:
-        """Returns the paths of new SSTables with these rows."""
+        """Writes the ascending rows to new SSTables, and returns their paths."""
         files: list[str] = []
         rows = iter(rows)
         for first in rows:

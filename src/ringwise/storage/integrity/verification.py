@@ -35,14 +35,14 @@ StoredRow = tuple[bytes, int, bytes, bytes]  # storage key, slot, row key, recor
 
 
 def open_to_read(path: Path) -> Engines:
-    """The engines of a snapshot or of a stopped node, for one pass in little memory. Raises StorageError."""
+    """Opens the engines of a snapshot or of a stopped node read-only, with small caches. Raises StorageError."""
     engine = Engines(path, BLOCK_CACHE_BYTES, read_only=True)
     engine.pages.cache.resize(PAGE_CACHE_BYTES)
     return engine
 
 
 class Verification:
-    """One pass over an engine. The attributes describe the rows so far."""
+    """Reads and checks the records of an engine in one pass. The attributes describe the rows that were read so far."""
 
     def __init__(
         self,
@@ -53,9 +53,11 @@ class Verification:
         live: Container[bytes] | None = None,
         rows_max: int = PAGE_ROWS_MAX,
     ) -> None:
-        """`buckets`: the prefixes of the row keys that count; None: all. `reads_pages`: also those of large collections.
+        """Sets up the pass, which `pages` runs.
 
-        `live`: the buckets whose pages have to be there; None: all. After a FLUSHDB, pages may be purged before their head.
+        Only the rows with the prefixes in `buckets` count; None means all. With `reads_pages`, the pages of large collections
+        are checked, too, but only in the `live` buckets; None means all. After a FLUSHDB, pages may be purged before their
+        head.
         """
         self.records = 0
         self.root = 0  # of the Merkle tree over all slots
@@ -68,20 +70,23 @@ class Verification:
         self._start = b""
         self._limit = 1
         self._entries = bytearray()
-        self._section, self._hash = b"", 0  # the entry that follows upon these
+        self._section, self._hash = b"", 0  # the unfinished entry of the table of contents
 
     @property
     def slot(self) -> int:
-        """The slots before this one are done."""
+        """Returns the slot that the pass has reached. The earlier slots are done."""
         return int.from_bytes(self._start[:2], "big")
 
     @property
     def contents(self) -> bytes:
-        """The table of contents.py."""
+        """Returns the encoded table of contents of the rows so far: a hash for each bucket in each slot (contents.py)."""
         return bytes(self._entries) + self._last_entry()
 
     def pages(self, ranges: Iterable[tuple[bytes, bytes]] = ((b"", _END),)) -> Iterator[list[StoredRow]]:
-        """The intact rows in these ranges of storage keys, in ascending order. Damaged ones are named in `damage`."""
+        """Yields the intact rows in these ranges of storage keys as short lists, in ascending order.
+
+        Damaged rows are described in `damage` instead. A list may be empty, which lets the caller pause.
+        """
         for start, end in ranges:
             self._start = start
             yield from self._pages_until(end)
@@ -109,7 +114,10 @@ class Verification:
             yield rows
 
     def _read_pages(self, row_key: bytes, record: bytes) -> Iterator[list[StoredRow]]:
-        """Of a large collection, from its head, which shows a missing page, too. It yields only to divide the work."""
+        """Reads all pages of a large collection, and adds a note to `damage` if a page is damaged or missing.
+
+        It yields empty lists, only to let the caller pause.
+        """
         snapshot = snapshot_in(record) if self._live is None or row_key[:BUCKET_BYTES] in self._live else None
         try:
             for count, _ in enumerate(snapshot.read_all() if snapshot else (), 1):
@@ -148,7 +156,7 @@ class Verification:
 
 
 def count_summaries(engine: Engine) -> int:
-    """Reads all rows of the summaries (S9). Raises ReadFailed."""
+    """Reads all stored rows of the summaries (S9), and returns their number. Raises ReadFailed."""
     count = 0
     start = SUMMARY_KEYS
     while page := engine.summaries(start, b"\xff", PAGE_ROWS_MAX):

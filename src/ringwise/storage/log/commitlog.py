@@ -41,11 +41,11 @@ _NO_FILE = {*_NO_ROOM, errno.EMFILE, errno.ENFILE}
 
 
 class Recovery(NamedTuple):
-    """What a start has read."""
+    """What a start has found in the commit log."""
 
-    entries: int  # replayed
+    entries: int  # how many entries were replayed
     end: int  # position at which the log goes on
-    torn_bytes: int  # cut off its end; they were never durable
+    torn_bytes: int  # These bytes were cut off the log's end. They were never durable.
 
 
 class CommitLog:
@@ -71,17 +71,17 @@ class CommitLog:
         self.recovery, self._segments = read_log(disk, names, flushed, replay, repair=True)
         self.position = self.synced = self.recovery.end
         self._number = _number_of(names[-1]) if names else 0
-        self._full_files: list[File] = []  # of full segments that are not synced yet
+        self._full_files: list[File] = []  # the files of full segments that are not synced yet
         self.syncing = False
-        self._flushed = -1  # of the last `cut`
+        self._flushed = -1  # the position that the last call of `cut` got
         self._closed = False
-        self._creating = False  # the next segment
+        self._creating = False  # A worker is creating the next segment.
         self._next: tuple[str, File] | None = self._create_segment()
         self._begin_segment()
 
     @property
     def size_bytes(self) -> int:
-        """Size of all segments that are not removed yet."""
+        """Returns the size of all segments that are not removed yet."""
         return self.position - self._segments[0][1]
 
     @property
@@ -89,7 +89,11 @@ class CommitLog:
         return self._unwritten is not None
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Write the chunks of a turn. Returns the position behind them. Raises WritingEnded."""
+        """Appends the chunks in one write, and returns the new end position of the log.
+
+        Raises WritingEnded if this write or an earlier one has failed. If the disk is only full, the log keeps the chunks for
+        `resume`.
+        """
         if self.failed is not None:
             if self._unwritten is not None:
                 self._unwritten += chunks
@@ -114,7 +118,10 @@ class CommitLog:
         return position
 
     def end_segment(self) -> None:
-        """Go on in the next segment, if that is ready. A flush of all writes so far then frees the present one."""
+        """Switches to the next segment, so that a flush of all writes so far can free the present segment.
+
+        If the next file is not ready, it only has that file created. An empty segment is not ended.
+        """
         if self._next is None:
             if not self._creating:
                 self._prepare_segment()
@@ -124,7 +131,7 @@ class CommitLog:
             self.sync()
 
     def resume(self) -> bool:
-        """If the log waits for room, append the chunks that found none. Returns whether the log takes writes again."""
+        """Appends the chunks that wait since the disk was full, if there are any. Returns whether the log takes writes again."""
         if self._unwritten is not None:
             chunks = self._unwritten
             self._unwritten = None
@@ -134,8 +141,10 @@ class CommitLog:
         return self.failed is None
 
     def sync(self, start: StartSync | None = None) -> None:
-        """Begin to make everything durable that is written by now, unless a sync is under way. A worker runs the sync
-        if `start` does not."""
+        """Begins to sync everything that has been appended so far, unless a sync is under way or there is nothing to sync.
+
+        `start` can begin a sync without a thread. If it is None or declines, a worker runs the sync.
+        """
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room
         else:
@@ -150,7 +159,7 @@ class CommitLog:
             self._worker.submit(partial(_sync_all, [*full_files, self._file]), done)
 
     def cut(self, flushed: int) -> None:
-        """Remove the segments below the position that the engine holds."""
+        """Has a worker remove the segments that end at or below `flushed`, the position up to which the engine has all writes."""
         self._flushed = flushed
         names = []
         kept = 1 if self._next is not None else 2  # the two newest files stay
@@ -160,7 +169,10 @@ class CommitLog:
             self._worker.submit(partial(_remove_all, self._disk, names), self._remove_done)
 
     def close(self) -> int:
-        """Sync and close the log, while the worker is idle. Returns its end. Raises WritingEnded if a part is missing."""
+        """Syncs and closes the log, and returns its end position. The worker must be idle.
+
+        Raises WritingEnded if a write or a sync has failed earlier, so that the log is incomplete.
+        """
         self._closed = True
         files = [*self._full_files, self._file]
         try:
@@ -176,14 +188,21 @@ class CommitLog:
         return self.position
 
     def _fail(self, error: BaseException, unwritten: list[bytes] | None = None) -> None:
-        """Take no more writes: until there is room for the `unwritten` chunks, or else for good (S3)."""
+        """Makes the log refuse writes, and reports the error (S3).
+
+        If `unwritten` chunks are given, the disk is only full, and `resume` can append them later. Otherwise the failure is
+        final.
+        """
         if self.failed is None or self.waits_for_room:
             self.failed = error
             self._unwritten = unwritten
             self._on_failed(error)
 
     def _undo_append(self) -> bool:
-        """A failed append may have written some bytes. Its entries will be written again, at the same position."""
+        """Cuts off the bytes that a failed append may have written, and returns whether that has succeeded.
+
+        The entries of that append will be written again at the same position.
+        """
         try:
             self._file.cut(self.position - self._segment_start)
         except OSError:
@@ -195,7 +214,7 @@ class CommitLog:
         return name, self._disk.open_append(name)
 
     def _begin_segment(self) -> None:
-        """Go on in the segment that is ready, and have the next one created."""
+        """Switches to the segment that is ready, and has a worker create the next segment."""
         assert self._next is not None
         name, self._file = self._next
         self._number += 1
@@ -236,7 +255,7 @@ class CommitLog:
 
 
 def segments_of(disk: Disk) -> list[str]:
-    """The names of the log's files, the oldest first."""
+    """Returns the names of the commit log's files, the oldest first."""
     return [name for name in disk.names() if _SEGMENT.fullmatch(name)]
 
 
@@ -251,7 +270,10 @@ def check_segments(disk: Disk) -> None:
 
 
 def cut_at_gap(disk: Disk, flushed: int) -> None:
-    """Gives up all entries behind the first gap, even synced ones, and leaves files that `check_segments` accepts (T8)."""
+    """Cuts the commit log off at its first gap, and so gives up all later entries, even synced ones (T8).
+
+    It then adds two empty segments, so that `check_segments` accepts the log.
+    """
     names = segments_of(disk)
     read_log(disk, names, flushed, lambda _: None, repair=True, gives_up=True)
     last = _number_of(names[-1]) if names else 0
@@ -276,7 +298,13 @@ def read_log(
     repair: bool,
     gives_up: bool = False,
 ) -> tuple[Recovery, list[tuple[str, int]]]:
-    """Replay the log, and with `repair` cut off a torn end. Returns also the remaining segments, as (name, first position)."""
+    """Reads the named segments, and calls `replay` with the payload of each entry from position `flushed` up to the first
+    gap.
+
+    Returns what was found, and the segments with valid entries as (name, first position). With `repair`, it cuts a torn end
+    off the files, and syncs the rest. Raises LogDamaged if synced entries are lost, unless `gives_up` accepts that loss.
+    Raises LogUnreadable if `replay` cannot decode an entry.
+    """
     sizes: dict[str, int] = {}
     starts: dict[str, int] = {}  # position of the first entry, by file
     valid_sizes: dict[str, int] = {}  # up to the end of the last valid entry, by file

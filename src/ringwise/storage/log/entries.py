@@ -62,7 +62,7 @@ class _TornEntry(NamedTuple):
     size: int | None  # It includes the header, and is None if the header is lost.
 
     def may_hold(self, entry: Entry, file_bytes: int) -> bool:
-        """Returns whether a valid entry behind this one's offset is likely to be a client's value in its payload."""
+        """Returns whether `entry`, which looks valid, is probably only a client's value inside the payload of this torn entry."""
         removed_bytes = entry.segment_start - (self.position - self.offset)
         if not removed_bytes or entry.end_offset == file_bytes:
             return False
@@ -97,7 +97,11 @@ def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
 
 
 def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:
-    """Returns the first valid entry behind an invalid one, which should have this offset and position."""
+    """Returns the first valid entry behind the invalid bytes at `offset`, or None if there is none.
+
+    `position` is the log position that an entry at `offset` should have. A client's value that only looks like an entry is
+    skipped.
+    """
     torn = _torn_entry_at(data, offset, position)
     while (offset := data.find(MARK, offset + 1)) >= 0:
         while torn is not None and torn.size is not None and torn.offset + torn.size <= offset:
@@ -109,7 +113,10 @@ def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:
 
 
 def _torn_entry_at(data: bytes, offset: int, position: int) -> _TornEntry | None:
-    """Returns None unless the header there has the mark and this position, or lies in a sector that was not written."""
+    """Returns the torn entry that a power cut may have left at `offset`, or None if the bytes there cannot be one.
+
+    The header must either have the magic bytes and the expected `position`, or lie in a sector that was never written.
+    """
     if offset + HEADER_BYTES > len(data):
         return None
     mark, length, its_position, _ = _fields.unpack_from(data, offset)

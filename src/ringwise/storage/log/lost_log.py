@@ -24,7 +24,7 @@ class LostLog(NamedTuple):
 
 
 def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | None:
-    """None if a node would start with this log. Changes nothing."""
+    """Returns why a node cannot start with this commit log, or None if it can. It changes no file."""
     replay = Replay(engine, empty_tables())
     try:
         log = read_log(disk, segments_of(disk), engine.position, replay.apply, repair=False)[0]
@@ -36,6 +36,9 @@ def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | N
 
 
 def give_up_log(disk: Disk, identity: Identity, engine: Engine) -> None:
-    """After a crash in between, it can be done again."""
+    """Cuts the commit log off at its first gap, and makes the next start accept the shorter log.
+
+    If a crash interrupts it, it can be called again.
+    """
     identity.forget_log()
     cut_at_gap(disk, engine.position)

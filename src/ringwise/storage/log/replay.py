@@ -38,7 +38,10 @@ from ringwise.storage.pages.reader import LOST, Fork
 
 
 class Replay:
-    """It begins with the rows of an unfinished flush (S6), which are older than the log."""
+    """Rebuilds the memtable from the chunks of the commit log.
+
+    It begins with the rows of a flush that a crash has left unfinished (S6), which are older than the log.
+    """
 
     def __init__(
         self,
@@ -47,19 +50,21 @@ class Replay:
         fork: Fork | None = None,
         is_dropped: Callable[[int, bytes], bool] | None = None,
     ) -> None:
-        """`is_dropped` accepts the rows that count as absent from the engine (slot_drops.py)."""
+        """Puts the rows of an unfinished flush into `tables`, the memtable.
+
+        `is_dropped` tells which rows of the engine count as absent, because their slots were dropped (slot_drops.py).
+        """
         self._is_dropped = is_dropped
         self._fork = fork or Fork()  # of the heads in the log
         self._engine = engine
         self._tables = tables
-        self.stamp = engine.stamp  # the greatest one
+        self.stamp = engine.stamp  # the greatest timestamp so far
         self.records = 0
         self.size_bytes = 0  # of these records with their keys
         self.collection_bytes = 0  # memory of indexed collections
-        self.paged: dict[bytes, int] = {}  # as in `Summaries`
-        self._early: dict[
-            bytes, list[tuple[int, bytes]]
-        ] = {}  # by row key: (slot, patch), if its base has not come yet
+        self.paged: dict[bytes, int] = {}  # the slot of each paged collection, by row key
+        # By row key: the (slot, patch) pairs whose base has not come yet.
+        self._early: dict[bytes, list[tuple[int, bytes]]] = {}
         self.unfinished: dict[bytes, bytes] = {}  # by row key
         engine.pages.unfinished = dict(engine.unfinished())
         for key, stored in engine.pages.unfinished.items():
@@ -76,7 +81,7 @@ class Replay:
             self.size_bytes += len(row_key) + len(record)
 
     def apply(self, chunk: bytes) -> None:
-        """Replays the next chunk. Raises ReadFailed."""
+        """Applies the records of the log's next chunk to the memtable. Raises ReadFailed if a needed read of the engine fails."""
         columns = decode_chunk(chunk)
         tables = self._tables
         stamp = b""
@@ -101,7 +106,11 @@ class Replay:
         self.size_bytes += len(chunk)
 
     def summarized(self) -> dict[bytes, bytes]:
-        """Returns the records that the summaries have of replayed rows, as far as the engine has others."""
+        """Returns, by row key, the records that the stored summaries count where reads of the engine would give other
+        records.
+
+        These are the rows of an unfinished flush, and b"" for each replayed row of a dropped slot.
+        """
         is_dropped = self._is_dropped
         if is_dropped is None:
             return self.unfinished
@@ -109,7 +118,11 @@ class Replay:
         return self.unfinished | {row_key: b"" for slot, row_key in rows if is_dropped(slot, row_key)}
 
     def _lose(self, slot: int, row_key: bytes, fault: PageUnreadable) -> None:
-        """From here on, the record is a damaged one (`_read_now`)."""
+        """Removes a record with a damaged page from the memtable, and notes it as lost, so that it counts as damaged from now
+        on.
+
+        Raises ReadFailed instead if the fault may pass, as an I/O error can.
+        """
         if not fault.is_lasting:
             raise _needed(row_key, fault) from fault
         self._tables[slot].pop(row_key, None)
@@ -146,8 +159,11 @@ class Replay:
         self._put(slot, row_key, state)
 
     def _patch(self, slot: int, row_key: bytes, present: bytes, patch: bytes) -> bool:
-        """Returns whether it has changed the record. If its base never comes, the key was removed or evicted since, or the log
-        has lost the end of a turn, which nobody has acknowledged."""
+        """Applies the patch of a large string to the `present` record, and returns whether the record has changed.
+
+        A patch whose base has not come yet is kept for later. If the base never comes, the key was removed or evicted since,
+        or the log has lost the end of a turn, which nobody has acknowledged.
+        """
         state = patches.applied(present, patch)
         if state is not None:
             self._put(slot, row_key, state)
@@ -156,6 +172,7 @@ class Replay:
         return state is not None
 
     def _patch_again(self, row_key: bytes) -> None:
+        """Applies the waiting patches of a key, until none of the remaining patches fits the record."""
         changes = 1
         while changes:
             changes = 0
@@ -174,11 +191,13 @@ class Replay:
         self.stamp = max(self.stamp, max_stamp(state))
 
     def _read_now(self, slot: int, row_key: bytes) -> bytes | None:
-        """The stored record to which a delta in the log belongs; None if it is damaged.
+        """Returns the engine's record to which a delta in the log belongs: b"" if it is absent, and None if it is damaged.
 
         A damaged record loses its delta, too. Alone, the delta would look like everything that this node has seen of the key.
-        The damaged record is later fetched from so many other owners that nothing is missing (S4). But if the disk does not
-        answer, the node must not start: the disk may answer later, and then the record would lack the delta.
+        The damaged record is later fetched from so many other owners that nothing is missing (S4).
+
+        Raises ReadFailed if the disk does not answer. The node must not start then: the disk may answer later, and the record
+        would lack the delta.
         """
         if self._is_dropped is not None and self._is_dropped(slot, row_key):
             return b""

@@ -18,7 +18,7 @@ ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a f
 
 
 class StoreLog:
-    """The part of `Store` that tells whether writes are durable."""
+    """The base class of `Store` that syncs the commit log, and tells whether writes are durable."""
 
     _log: CommitLog
 
@@ -40,36 +40,36 @@ class StoreLog:
         self._clock_ms = clock_ms
         self._sync_due_ms = 0.0
         self._wanted = 0  # somebody waits until the log is synced up to here
-        self._resume_ms = 0.0  # when a full disk is looked at again
+        self._resume_ms = 0.0  # when a full disk is checked again
         self._timed: tuple[float, int] | None = None  # The sync under way began at this time, with so much synced.
         self._slow_sync_ms = self._slow_run_ms = self._slow_until_ms = 0.0
 
     @property
     def position(self) -> int:
-        """The end of the log."""
+        """Returns the end position of the commit log."""
         return self._log.position
 
     @property
     def synced(self) -> int:
-        """The log is durable up to this position."""
+        """Returns the position up to which the commit log is durable."""
         return self._log.synced
 
     @property
     def slow_sync_ms(self) -> float:
-        """A sync takes so long, if the last ones have all been slow. Otherwise it is 0 (R6)."""
+        """Returns how long a sync takes if the recent syncs have all been slow, and otherwise 0 (R6)."""
         return self._slow_sync_ms if self._clock_ms() < self._slow_until_ms else 0.0
 
     def sync_soon(self) -> None:
-        """Has the log synced up to its present end."""
+        """Asks for an early sync of everything that is in the log now. Only the sync mode `periodic` heeds the request."""
         self._wanted = self._log.position
 
     @property
     def log_bytes(self) -> int:
-        """Size of the commit log's files."""
+        """Returns the size of the commit log's files."""
         return self._log.size_bytes
 
     def end_segment(self) -> None:
-        """So that the next flush frees all of the log."""
+        """Begins a new segment of the commit log, so that the next flush frees all of the present log."""
         if not self.failed:
             self._log.end_segment()
 
@@ -92,6 +92,7 @@ class StoreLog:
             self._timed = self._clock_ms(), self._log.synced
 
     def _time_sync(self, began_ms: float, synced: int) -> None:
+        """Updates `slow_sync_ms` from the sync that began at `began_ms`, when the log was durable up to `synced`."""
         now_ms = self._clock_ms()
         sync_ms = now_ms - began_ms
         run_ms = self._slow_run_ms + sync_ms if sync_ms > SLOW_SYNC_MS else 0.0
@@ -116,7 +117,7 @@ class StoreLog:
         self.conditions.set("log_failed", message, remedy, severe=True)
 
     def _resume(self) -> None:
-        """Take writes again if a full disk has room for more than a moment."""
+        """Takes writes again if the log has failed on a full disk, and the disk now has ROOM_BYTES free."""
         if self._log.waits_for_room and self._clock_ms() >= self._resume_ms:
             self._resume_ms = self._clock_ms() + RETRY_MS
             if self._disk.free_bytes() >= ROOM_BYTES and self._log.resume():

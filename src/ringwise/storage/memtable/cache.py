@@ -23,10 +23,10 @@ DROPPED_AT_ONCE = 512  # entries that are looked at: under a millisecond
 
 
 class RecordCache:
-    """row key -> record, or b"" for a row that is known to be absent."""
+    """An LRU cache that maps row keys to records. The record b"" stands for a row that is known to be absent."""
 
     def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
-        """`on_evicted` gets the row key of each record, but not of absent rows."""
+        """Makes an empty cache. `on_evicted` is called with the row key of each evicted record, but not for absent rows."""
         self.shard_count = min(SHARDS, 1 << (bytes_max // SHARD_BYTES).bit_length())  # it divides SHARDS
         self._shards: list[OrderedDict[bytes, bytes]] = [OrderedDict() for _ in range(self.shard_count)]
         self.bytes_max = bytes_max
@@ -35,7 +35,8 @@ class RecordCache:
         self.bytes = 0
         self.needs_trim = False
         self.is_shrinking = False
-        # These row keys stay in memory. Each has its record once that is evicted, and those who need it.
+        # Pinned row keys stay in memory. `pinned` takes a key's record when the LRU evicts it, and `pin_users` has those who
+        # need the key.
         self.pinned: dict[bytes, bytes | None] = {}
         self.pin_users: dict[bytes, set[object]] = {}
 
@@ -49,7 +50,9 @@ class RecordCache:
         return record
 
     def peek_many(self, slots: Iterable[int], row_keys: Iterable[bytes]) -> list[bytes | None]:
-        """As `get`, for background work: it does not keep a record from being evicted."""
+        """Returns the cached record of each key, or None. It serves background work, so it does not count as a use for the
+        LRU.
+        """
         shards = self._shards
         count = self.shard_count
         return [shards[slot % count].get(row_key) for slot, row_key in zip(slots, row_keys, strict=True)]
@@ -61,11 +64,14 @@ class RecordCache:
         return cached | (self.pinned.keys() & row_keys) if self.pinned else cached
 
     def row_keys(self, slot: int) -> list[bytes]:
-        """Those of a slot, among those of the other slots of its shard."""
+        """Returns the cached row keys of a slot, mixed with those of the other slots in its shard, and with all pinned keys."""
         return [*self._shards[slot % self.shard_count], *self.pinned]
 
     def insert(self, slot: int, row_key: bytes, record: bytes) -> None:
-        """The newest record always stays, whatever its size, because operations wait for it."""
+        """Caches a record, and evicts others if the cache is too large.
+
+        The new record always stays, whatever its size, because operations wait for it.
+        """
         shard = self._shards[slot % self.shard_count]
         self._remove(shard, row_key)
         shard[row_key] = record
@@ -74,7 +80,11 @@ class RecordCache:
             self._evict(shard)
 
     def add_until_trim(self, slot: int, row_key: bytes, record: bytes) -> bool:
-        """Adds a new entry, and evicts none: callers rely on records that they have just found. False if there is no room."""
+        """Adds a new entry without evicting any, even if the cache exceeds its limit until the next `trim`.
+
+        Callers rely on the records that they have just found. Returns False, and adds nothing, if the excess is already more
+        than EXCESS_BYTES_MAX.
+        """
         if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
         self._shards[slot % self.shard_count][row_key] = record
@@ -87,14 +97,21 @@ class RecordCache:
         self._evict(None)
 
     def resize(self, bytes_max: int) -> None:
-        """Call it often: it shrinks by a little at a time, because evictions hold the event loop."""
+        """Moves the cache's limit toward `bytes_max`.
+
+        One call shrinks the cache by at most SHRINK_BYTES_MAX, because evictions hold the event loop. So call it again while
+        `is_shrinking`.
+        """
         self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
         self.is_shrinking = self.bytes_max > bytes_max
 
     def insert_flushed(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
-        So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
-        counts as evicted at once: a stream of writes must not push out what clients read."""
+        """Caches the records of one slot that a flush has just written to the engine.
+
+        Removed records (b"") leave the cache, because the engine knows of them. So do the entries of `memory` buckets, which
+        are in memory already. In a full cache, a small record that nobody has read counts as evicted at once: a stream of
+        writes must not push out what clients read.
+        """
         shard = self._shards[slot % self.shard_count]
         told = b""
         for row_key, record in records.items():
@@ -119,7 +136,11 @@ class RecordCache:
                 self._evict(shard)
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
+        """Updates the cache after a flush of records that no client has asked for, without adding new keys.
+
+        The records only replace entries that are cached or pinned. `on_evicted` is called for one key of each bucket among
+        them.
+        """
         shard = self._shards[slot % self.shard_count]
         pinned = self.pinned
         if pinned or (shard and any(map(shard.__contains__, records))):
@@ -133,7 +154,9 @@ class RecordCache:
                 self._on_evicted(row_key)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        """Remove the entries with void row keys, in short steps. This is no eviction."""
+        """Removes the entries whose row keys `is_void` accepts, and yields after each short step. It does not call
+        `on_evicted`.
+        """
         for shard in filter(None, self._shards):
             row_keys = list(shard)
             for at in range(0, len(row_keys), DROPPED_AT_ONCE):
@@ -142,7 +165,7 @@ class RecordCache:
                 yield
 
     def forget_pinned(self, is_void: Callable[[bytes], bool]) -> None:
-        """Removes the evicted records of void row keys, which stay pinned."""
+        """Forgets the records that were kept for the pinned row keys that `is_void` accepts. The keys stay pinned."""
         self.pinned.update(dict.fromkeys(filter(is_void, self.pinned)))
 
     def _remove(self, shard: OrderedDict[bytes, bytes], row_key: bytes) -> None:
@@ -151,7 +174,7 @@ class RecordCache:
             self.bytes -= len(row_key) + memory_size_of(record) + ENTRY_BYTES
 
     def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
-        """Until the size fits, or only the last record of shard `newest` is left."""
+        """Evicts least recently used records until the cache fits its limit. The last record of the shard `newest` stays."""
         empty_shards = 0
         while self.bytes > self.bytes_max and empty_shards < self.shard_count:
             self._next_shard = (self._next_shard + 1) % self.shard_count

@@ -15,14 +15,15 @@ _Job = tuple[Callable[[], Any], Callable[[Any], None]]  # the work, and the call
 
 
 class Checkpoints:
-    """The jobs of one store."""
+    """Runs jobs that need all earlier writes in the engine, such as a backup. Each job runs after the next flush."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self.waiting: list[_Job] = []
         self._flushing: list[_Job] = []
         self.running = 0
-        self.when_cut: list[Callable[[], object]] = []  # called when the next flush begins: it has no later write
+        # These are called when the next flush begins. That flush has no later write.
+        self.when_cut: list[Callable[[], object]] = []
 
     def add(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
         self.waiting.append((work, then))
@@ -41,7 +42,7 @@ class Checkpoints:
             self._worker.submit(work, partial(self._done, then))
 
     def fail(self, error: BaseException) -> None:
-        """The store cannot flush, so all jobs that have not begun get the error."""
+        """Passes the error of a failed flush to the callbacks of all jobs that have not begun, and drops these jobs."""
         jobs = self._flushing + self.waiting
         self._flushing = []
         self.waiting = []

@@ -52,8 +52,9 @@ from ringwise.storage.memtable.cache import RecordCache
 KEYS_IN_FLIGHT = 512  # of a queue: their callbacks take the event loop about two milliseconds
 BYTES_IN_FLIGHT = 32 * 1024 * 1024  # a group that has its share of them leaves its other keys to the next one
 READ_KEYS = 8  # in one call of the engine, which reads fewer if they are large
-NOW_KEYS_MAX = 512  # that the event loop reads in a turn: some milliseconds
-COMPARED_HEADS = 17  # of so many that are only compared, one is decoded and cached. So hot ones soon are
+NOW_KEYS_MAX = 512  # The event loop reads so many keys in a turn, which takes some milliseconds.
+# Of so many heads that are only compared, one is decoded and cached. So the hot heads are soon in the cache.
+COMPARED_HEADS = 17
 LARGE_READS_AT_ONCE = 2
 
 _FORM = slice(FORM_AT, COUNT_AT)
@@ -70,7 +71,7 @@ class _Queue:
 
 
 class ColdReads:
-    """The queue of reads of one store."""
+    """Reads records that are only on disk into the cache, in workers, and calls back the operations that wait for them."""
 
     def __init__(
         self,
@@ -81,7 +82,10 @@ class ColdReads:
         queue_max: int,
         convert: Callable[[int, bytes], None],
     ) -> None:
-        """`convert` gets each collection that was read whole, though it could be in pages (S10)."""
+        """Makes empty queues, in which up to `queue_max` callbacks can wait.
+
+        `convert` is called for each loaded collection that is stored as one row, although it is large enough for pages (S10).
+        """
         self._convert = convert
         self._engine = engine
         self._lost = engine.pages.lost
@@ -93,16 +97,17 @@ class ColdReads:
         self._callbacks: dict[bytes, list[Callable[[], None]]] = {}
         self._small = _Queue(READS_AT_ONCE)
         self._large = _Queue(LARGE_READS_AT_ONCE)
-        self._now_keys = 0  # in this turn
-        self._missed: set[bytes] = set()  # those of them that need the disk. A write of a peer asks twice
-        self._compared = 0  # heads
-        self.flushes = 0  # that have ended; the store counts them
+        self._now_keys = 0  # how many keys `read_now` has tried in this turn
+        self._missed: set[bytes] = set()  # the keys of this turn that need the disk; a peer's write asks twice
+        self._compared = 0  # how many heads were only compared
+        self.flushes = 0  # The store counts the ended flushes here.
 
     def restart(self) -> None:
         """Makes the reads and listings that are under way begin again, as after a flush."""
         self.flushes += 1
 
     def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
+        """Queues the read of a row, and calls `then` when the read has ended. Returns False if the queue is full."""
         if self._callback_count >= self._queue_max:
             return False
         callbacks = self._callbacks.setdefault(row_key, [])
@@ -113,8 +118,12 @@ class ColdReads:
         return True
 
     def read_now(self, slot: int, row_key: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
-        """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too.
-        `known`: as in `Store.find`."""
+        """Reads a record from the engine on the event loop, if that is quick. Returns None if a worker has to `load` the
+        record.
+
+        With `keep`, the record also goes into the cache. If the stored record is the head of a collection with the checksum
+        of `known`, the result may be only that checksum.
+        """
         # hot path
         if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
@@ -135,7 +144,7 @@ class ColdReads:
         return None if record is None or (keep and not self._cache.add_until_trim(slot, row_key, record)) else record
 
     def submit(self) -> None:
-        """Give the queue to the worker. Called at the end of each turn."""
+        """Gives the queued reads to the workers. It is called at the end of each turn."""
         if self._now_keys:
             self._now_keys = 0
             self._missed.clear()
@@ -164,6 +173,10 @@ class ColdReads:
         flushes: int,
         records: list[bytes | None] | BaseException,
     ) -> None:
+        """Caches the records that a worker has read, and runs their callbacks.
+
+        A row is queued again if the worker has not reached it, or if a flush has ended since the read began.
+        """
         queue.busy -= 1
         if isinstance(records, BaseException):
             raise records  # a bug: `_read` raises nothing
@@ -184,8 +197,10 @@ class ColdReads:
 
 
 def _read(engine: Engine, keys: Sequence[bytes], bytes_max: int, whole: set[int]) -> list[bytes | None]:
-    """The records of the first keys, until they take `bytes_max`; None for a damaged one. `whole` gets the places of
-    those to convert."""
+    """Returns the checked records of the first keys, until they take `bytes_max`. A damaged record is None.
+
+    The set `whole` gets the indexes of the collections that are stored as one row, but should be converted to pages.
+    """
     records: list[bytes | None] = []
     size = 0
     for stored in read_each(engine, keys, READ_KEYS):
@@ -205,7 +220,7 @@ def _needs_worker(record: bytes) -> bool:
 
 
 def checked(record: bytes | None) -> bytes | None:
-    """A record from the engine in the form in which the store keeps it; None if it is damaged."""
+    """Verifies a record from the engine, and returns it in the form that the store keeps in memory, or None if it is damaged."""
     if isinstance(record, Indexed):  # a head that was opened
         return record
     try:

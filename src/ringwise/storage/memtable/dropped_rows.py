@@ -22,7 +22,7 @@ _decode = msgpack.Decoder(tuple[bytes, list[tuple[bytes, bytes]], int]).decode
 
 
 class DroppedRows:
-    """Tells the readers of one store which rows count as absent, unless the memtable has them."""
+    """Tells which rows of the cache and the engine are hidden, because their slots were dropped. They count as absent."""
 
     __slots__ = ("_is_stored", "_is_void", "ranges", "slots", "unreclaimed_bytes")
 
@@ -44,17 +44,20 @@ class DroppedRows:
         self.slots, self.ranges, self._is_void = slots, ranges, void_test(ranges)
 
     def has(self, slot: int, row_key: bytes) -> bool:
-        """Returns whether the row is hidden. Call it only while there are `slots`."""
+        """Returns whether the row is hidden. Call it only while `slots` is not empty."""
         return self.slots[slot] == 1 and self._is_void(row_key)
 
     def snapshot(self) -> Callable[[int, bytes], bool] | None:
-        """Returns a `has` that keeps its present answers, or None if no row is hidden."""
+        """Returns a function that tells whether a row is hidden now, whatever changes later. Returns None if no row is hidden."""
         slots = self.slots
         is_void = self._is_void
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
-        """Returns what the flush that begins now writes."""
+        """Returns the row that stores this state, for the flush that begins now.
+
+        If there is nothing to store any more, the list has the deletion of the earlier row, or is empty.
+        """
         was_stored = self._is_stored
         self._is_stored = bool(self.slots or self.unreclaimed_bytes)
         if self._is_stored:

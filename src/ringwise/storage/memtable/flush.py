@@ -48,7 +48,7 @@ _record_in = itemgetter(1)
 
 
 class Flush:
-    """One flush of `tables`, which are not written to any more."""
+    """Writes a frozen memtable to the engine, and then moves its records to the cache, in short steps."""
 
     def __init__(
         self,
@@ -63,10 +63,13 @@ class Flush:
         uncached: Collection[int],
         on_flushed: Callable[[BaseException | None], None],
     ) -> None:
-        """The `uncached` slots pass by the cache. `on_flushed` is called when the engine has the records, or with the error."""
+        """Prepares the flush of `tables`, which must not change any more. The `uncached` slots add no keys to the cache.
+
+        `on_flushed` is called with None when the engine has the records, or with the error.
+        """
         self._tables = tables
         self._ingested = ingested
-        self.emptied: list[dict[bytes, bytes]] = []  # the tables, when it is complete
+        self.emptied: list[dict[bytes, bytes]] = []  # the empty tables, once the flush is complete
         self._summaries = summaries
         self._pages = pages
         self._position = position
@@ -77,18 +80,18 @@ class Flush:
         self._on_flushed = on_flushed
         self._engine = engine
         self._writer: FlushWriter | None = None
-        self._result: Any = None  # of the worker
-        self._paused_steps: Iterator[None] | None = None  # until then
+        self._result: Any = None  # the result of the worker's last job
+        self._paused_steps: Iterator[None] | None = None  # the steps that wait for the worker's job
         self.retry()
 
     def retry(self, writer: FlushWriter | None = None) -> None:
-        """Begins again: after a failure, or with a writer that replaces the first one."""
+        """Begins the flush from the start: after a failure, or with a `writer` that replaces the first writer."""
         self.failed = False
         self._writing = True
         self._steps: Iterator[None] | None = self._write(writer)  # None while there is nothing to do on the loop
 
     def step(self) -> bool:
-        """Do a little; False if there is nothing to do here at the moment."""
+        """Does the next short step of the flush. Returns False if the event loop has nothing more to do for it at the moment."""
         steps = self._steps
         if steps is None:
             return False
@@ -107,7 +110,7 @@ class Flush:
         return not self._tables
 
     def abort(self) -> None:
-        """Give up. If the engine is finishing the flush, it either has the records, or has failed."""
+        """Stops the flush, and removes its files. It does nothing once the worker has begun to finish the flush."""
         if self._writing:
             self._writing = False
             self._steps = None
@@ -140,7 +143,11 @@ class Flush:
         self._worker.submit(partial(self._finish, writer), self._finished)
 
     def _finish(self, writer: FlushWriter) -> FlushWriter | None:
-        """Runs in the worker. Returns the writer with which to begin again, or None if the engine has the records."""
+        """Commits the flush to the engine, in a worker, and returns None.
+
+        If the writer asks to be replaced, it commits nothing, and returns the new writer with which the flush has to begin
+        again.
+        """
         replacement = writer.replacement()
         if replacement is None:
             writer.finish(self._position, self._stamp)
@@ -176,7 +183,7 @@ class Flush:
         yield
 
     def _in_worker(self, job: Callable[[], T]) -> Generator[None, None, T]:
-        """Returns or raises what the job does."""
+        """Pauses the steps of the flush while a worker runs the job. Returns the job's result, or raises its exception."""
         self._paused_steps = self._steps
         self._steps = None
         self._worker.submit(job, self._job_done)
@@ -204,6 +211,7 @@ class Flush:
             self._on_flushed(None)
 
     def _move(self) -> Iterator[None]:
+        """Moves the flushed records from the frozen memtable into the cache, and yields after each short step."""
         yield from self._pages.commit()
         yield from self._ingested.free()
         tables = self._tables
@@ -230,12 +238,18 @@ def _greatest_stamp(pairs: Pairs) -> int:
 
 
 def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:
-    """No Python runs for the others: a few collections can fill a memtable."""
+    """Returns the slots whose tables are not empty.
+
+    No Python code runs for the empty slots, which may be nearly all: a few collections can fill a memtable.
+    """
     return compress(range(len(tables)), tables)
 
 
 def sorted_runs(tables: Iterable[tuple[int, dict[bytes, bytes]]]) -> Iterator[Pairs]:
-    """Yields the rows of some slots and their tables in short, ascending runs. Empty runs only divide the work into steps."""
+    """Yields the rows of the (slot, table) pairs as short lists of (storage key, record), in ascending order.
+
+    The slots must ascend. An empty list only lets the caller pause.
+    """
     run: Pairs = []
     for slot, table in tables:
         if len(run) + len(table) > RUN_RECORDS:

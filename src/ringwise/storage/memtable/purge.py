@@ -42,7 +42,9 @@ Ranges = Sequence[tuple[bytes, bytes]]
 
 
 def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
-    """A function that tells whether a row key is in one of the ranges (low <= prefix < high, ascending)."""
+    """Returns a function that tells whether a row key's bucket prefix is in one of the ascending ranges (low <= prefix <
+    high).
+    """
 
     @cache
     def is_void(prefix: bytes) -> bool:
@@ -53,12 +55,12 @@ def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
 
 
 def range_of(prefix: bytes) -> tuple[bytes, bytes]:
-    """Returns the range that has only this prefix."""
+    """Returns the range (low, high) that contains only this bucket prefix."""
     return prefix, (int.from_bytes(prefix) + 1).to_bytes(BUCKET_BYTES)
 
 
 def without(ranges: Ranges, prefixes: Iterable[bytes]) -> Ranges:
-    """Returns the ranges with a gap for each of the prefixes."""
+    """Returns the ranges of bucket prefixes with each of the given prefixes cut out."""
     gaps = [range_of(each) for each in sorted(prefixes)]
     parts = []
     for low, high in ranges:
@@ -74,12 +76,12 @@ def rewrite_pays(engine: Engine, removed_bytes: float) -> bool:
 
 
 class VoidRows:
-    """Where the engine may have void rows, and about their size."""
+    """Notes in which slots the engine may have rows of emptied or dropped buckets, and estimates their size."""
 
     def __init__(self) -> None:
         self.slots = bytearray(ALL_SLOTS)
         self.size_bytes = 0.0
-        self.is_dropped = False  # some of them, whose space is not reclaimed yet
+        self.is_dropped = False  # The engine has deleted some of the rows, but not yet freed their space.
 
     def add(self, slots: Iterable[int], size_bytes: int) -> None:
         for slot in slots:
@@ -92,7 +94,7 @@ class VoidRows:
 
 
 class Purge:
-    """The removal of all rows in the void ranges."""
+    """Removes all rows in the `void` ranges of bucket prefixes: first from memory, and then from the engine."""
 
     def __init__(
         self,
@@ -108,7 +110,11 @@ class Purge:
         *,
         slots: bytes = b"",
     ) -> None:
-        """`slots` has a 1 for each slot in which the ranges are void, and the caller then reclaims the space. Empty means all."""
+        """Prepares the purge, which `step` and `submit` carry out.
+
+        If `slots` is not empty, only the slots whose byte in it is 1 are purged, and the caller has to reclaim the disk
+        space.
+        """
         self._slots = slots
         self._clock_ms = clock_ms
         self._pause_ms = PAUSE_MS
@@ -128,11 +134,11 @@ class Purge:
 
     @property
     def is_paused(self) -> bool:
-        """Returns whether it waits after a failure."""
+        """Returns whether the purge is waiting to try again after a failure."""
         return self._clock_ms() < self._due_ms
 
     def step(self) -> bool:
-        """Purge a little of memory. False if nothing is left there."""
+        """Removes a few rows from the memtable or the cache. Returns False if none are left there."""
         if self._steps is not None:
             for _ in self._steps:
                 return True
@@ -141,7 +147,12 @@ class Purge:
         return False
 
     def submit(self) -> None:
-        """Give the next job to the worker, unless it has one."""
+        """Gives the next job to the worker: to delete rows from the next slots of the engine, or at last to reclaim their
+        space.
+
+        It does nothing while a job runs, while memory is not yet purged, or in the pause after a failure. After the last job,
+        it sets `ended`.
+        """
         if self._working or self.ended or self._steps is not None or self.is_paused:
             return
         if self._next_slot < ALL_SLOTS:

@@ -49,11 +49,11 @@ class _Request:
     approve: DropApproval
     sizes: dict[int, int] = field(default_factory=dict)  # It has the bytes of each slot that was weighed.
     is_weighed: bool = False
-    has_waited: bool = False  # for a flush of its rows
+    has_waited: bool = False  # The drop has already waited for one flush of its slots' rows.
 
 
 class SlotDrops:
-    """Makes the drops of one store, one at a time."""
+    """Drops whole slots from one store without reading their rows. Only one drop runs at a time."""
 
     def __init__(
         self,
@@ -95,13 +95,16 @@ class SlotDrops:
         return self._request is not None and self._request.is_weighed
 
     def request(self, slots: Sequence[int], approve: DropApproval) -> None:
-        """Implements `Store.drop_slots`."""
+        """Begins to drop the slots, or as many as one drop may have. `approve` later chooses among them (`Store.drop_slots`)."""
         assert not self.is_active
         self._request = _Request(approve)
         self._steps = self._weigh(self._request, slots[:SLOTS_MAX])
 
     def step(self) -> bool:
-        """Does a little work, while no flush is under way. Returns whether there is more to do before the next flush."""
+        """Does a short step of the present drop. Returns whether more steps have to run before the next flush.
+
+        Call it only while no flush is under way.
+        """
         for _ in self._steps:
             return True
         if (purge := self._purge) is None:
@@ -116,7 +119,11 @@ class SlotDrops:
         return False
 
     def holds_flush(self, is_checkpoint: bool, staged: Collection[int]) -> bool:
-        """Returns whether a flush has to wait for the purge. Beside the memtable, it would write to the `staged` slots."""
+        """Returns whether the next flush has to wait until the hidden rows of dropped slots are purged.
+
+        A checkpoint always waits. Another flush waits if it would write to a dropped slot, from the memtable or as one of the
+        `staged` slots, which have rows outside the memtable.
+        """
         slots = self._dropped.slots
         if not slots:
             return False
@@ -125,7 +132,13 @@ class SlotDrops:
         return bool(self._slots_with_rows(compress(range(ALL_SLOTS), slots), self._dropped.ranges))
 
     def begin_flush(self, is_checkpoint: bool, staged: Collection[int]) -> None:
-        """Makes the drop that waits, if it can. All rows are settled, and the `staged` slots have rows beside the memtable."""
+        """Carries out the waiting drop as a flush begins: asks for approval, hides the rows of the slots, and begins their
+        purge.
+
+        If the memtable has rows of these slots, the drop waits for one flush, and then leaves such slots out. It also leaves
+        out the `staged` slots, which have rows outside the memtable. No drop happens at a checkpoint. The summaries must be
+        up to date with all rows.
+        """
         request = self._request
         if request is None or not request.is_weighed or is_checkpoint:
             return
@@ -148,7 +161,7 @@ class SlotDrops:
 
     @property
     def wants_space(self) -> bool:
-        """Returns whether the engine should rewrite its files now."""
+        """Returns whether the engine should rewrite its files now, to free the space of dropped slots."""
         size_bytes = self._dropped.unreclaimed_bytes - self._reclaiming_bytes
         if not size_bytes or self.is_active or self._clock_ms() < self._ended_ms + QUIET_MS:
             return False
@@ -158,7 +171,10 @@ class SlotDrops:
         self._reclaiming_bytes = 0 if self._purge is not None else self._dropped.unreclaimed_bytes
 
     def end_reclaiming(self, has_succeeded: bool) -> bool:
-        """Returns whether a flush has to store that the space is back."""
+        """Notes the end of a rewrite of the engine's files.
+
+        Returns whether it has freed space of dropped slots, which a flush then has to record.
+        """
         size_bytes = self._reclaiming_bytes * has_succeeded
         self._reclaiming_bytes = 0
         self._dropped.unreclaimed_bytes -= size_bytes
@@ -167,6 +183,7 @@ class SlotDrops:
     # -- private
 
     def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
+        """Notes the size of each slot in the request, one slot in a step. It stops at BTREE_BYTES_MAX of rows in the B-tree."""
         btree_bytes = 0
         for slot in slots:
             request.sizes[slot] = 0
@@ -181,7 +198,11 @@ class SlotDrops:
         request.is_weighed = True
 
     def _hashed_ranges(self) -> Ranges:
-        """Returns ranges of prefixes in which each row is void or in the Merkle tree. A slot needs few range tombstones so."""
+        """Returns the ranges of bucket prefixes that a drop covers: those whose rows are obsolete or in the Merkle tree.
+
+        Hints, `memory` buckets and buckets that the node does not know yet are left out. The ranges are wide, so that a slot
+        needs few range tombstones.
+        """
         summaries = self._summaries
         future = [
             prefix for prefix, each in summaries.buckets.items() if not (each.is_void or prefix in summaries.live)
@@ -223,7 +244,7 @@ class SlotDrops:
         )
 
     def _forget_marks(self) -> Iterator[None]:
-        """Removes what tombstone collection remembers of the rows."""
+        """Removes the hidden rows from the notes that tombstone collection keeps in memory, in short steps."""
         remains = self._summaries.remains
         has = self._dropped.has
         row_keys = list(remains.by_row)
@@ -235,7 +256,10 @@ class SlotDrops:
         yield from self._summaries.expired.clear_rows(has)
 
     def _empty_summaries(self, slots: Sequence[int]) -> Iterator[None]:
-        """Saves the scrub the slots that nobody has written since the drop. No further flush begins before this has ended."""
+        """Sets the summaries of the dropped slots to empty, in short steps, so that the scrub need not rebuild them.
+
+        A slot that was written since the drop is left to the scrub. No further flush begins before these steps have ended.
+        """
         yield from self._forget_marks()
         summaries = self._summaries
         is_hidden = self._dropped.has

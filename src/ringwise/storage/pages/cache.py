@@ -13,7 +13,7 @@ ENTRY_BYTES = 400  # what CPython spends on a page without entries, and on its k
 
 
 class PageCache:
-    """storage key -> page"""
+    """An LRU cache that maps storage keys to the decoded pages of large collections."""
 
     def __init__(self) -> None:
         self.bytes = self.bytes_max = 0
@@ -31,7 +31,7 @@ class PageCache:
         return entry[0]
 
     def insert(self, key: bytes, page: Page) -> None:
-        """The newest page always stays, because a command reads it several times."""
+        """Caches a page, and evicts others if the cache is too large. The newest page always stays: a command reads it often."""
         pages = self._pages
         with self._lock:
             if key not in pages:
@@ -41,14 +41,17 @@ class PageCache:
             self._evict()
 
     def resize(self, bytes_max: int) -> None:
-        """As `RecordCache.resize`."""
+        """Moves the cache's limit toward `bytes_max`, and evicts what no longer fits.
+
+        One call evicts only about SHRINK_BYTES_MAX, because evictions hold the event loop.
+        """
         self.bytes_max = max(bytes_max, self.bytes - SHRINK_BYTES_MAX)
         if self.bytes > self.bytes_max:
             with self._lock:
                 self._evict()
 
     def insert_flushed(self, key: bytes, page: Page) -> None:
-        """Only if there is room: a stream of writes must not push out what clients read."""
+        """Caches a page that a flush has written, but only if there is room: writes must not push out what clients read."""
         if self.bytes + page.memory_bytes + ENTRY_BYTES <= self.bytes_max:
             self.insert(key, page)
 
@@ -58,7 +61,7 @@ class PageCache:
                 self.bytes -= self._pages.pop(key, (None, 0))[1]
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        """Removes the pages with void storage keys, in short steps."""
+        """Removes the pages whose storage keys `is_void` accepts, and yields after each short step."""
         with self._lock:
             keys = list(self._pages)
         for at in range(0, len(keys), DROPPED_AT_ONCE):

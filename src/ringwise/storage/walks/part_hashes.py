@@ -26,7 +26,10 @@ _GROUP, _REST = slice(2 + BUCKET_BYTES), slice(2 + BUCKET_BYTES + HASH_BYTES, No
 
 
 class PartHashes(RecordPage):
-    """Collects the hashes of one page of a walk. Each part has 2 ** `part_bits` positions, and the first begins at `start`."""
+    """Computes a Merkle hash for each of the equal parts of a range of positions, from the rows that a walk reads.
+
+    Each part has 2 ** `part_bits` positions, and the first part begins at `start`.
+    """
 
     def __init__(self, start: int, end: int, part_bits: int) -> None:
         super().__init__(BYTES_MAX)
@@ -35,7 +38,7 @@ class PartHashes(RecordPage):
         self._hashes = [0] * (end - start >> part_bits)
 
     def add_memory(self, live: Collection[bytes]) -> None:
-        """Hashes those of the records `in_memory` that lie in the range. They hide the same rows of the engine."""
+        """Adds the records of `in_memory` to the hashes of their parts, if they lie in the range and in a `live` bucket."""
         hashes = self._hashes
         hashed = xxh3_64_intdigest
         part_bits = self._part_bits
@@ -47,7 +50,10 @@ class PartHashes(RecordPage):
                 hashes[part] ^= hashed(row_key + record[CHECKSUM])
 
     def add_stored(self, stored: list[bytes], records: list[bytes]) -> None:
-        """Hashes raw rows of the engine, which are in the order of their storage keys."""
+        """Adds records of the engine to the hashes of their parts. `stored` has their storage keys, in ascending order.
+
+        A row that is also in `in_memory` is skipped, because memory has its newer state.
+        """
         hashed = xxh3_64_intdigest
         newer = self.in_memory
         first = 0
@@ -64,12 +70,12 @@ class PartHashes(RecordPage):
             first = last
 
     def _add_terms(self, prefix: bytes, keys: list[bytes], terms: list[int]) -> None:
-        """Adds the terms of one bucket's rows to their parts."""
+        """XORs the hashes (`terms`) of one bucket's rows into the parts to which their ascending storage keys belong."""
         starts = [self._start + (part << self._part_bits) for part in range(1, len(self._hashes))]
         bounds = [bisect_left(keys, first_storage_key(prefix, start)) for start in starts]
         for part, (low, high) in enumerate(pairwise([0, *bounds, len(keys)])):
             self._hashes[part] = reduce(xor, terms[low:high], self._hashes[part])
 
     def answer(self, then: HashesCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """Gives `then` the hashes of the parts that the walk has completed."""
+        """Calls `then` with the hashes of the parts that end at or below position `upto`, or with [] if the walk has failed."""
         then([] if rows is None else self._hashes[: upto - self._start >> self._part_bits])

@@ -19,23 +19,28 @@ from ringwise.core.local.interface import DigestsCallback
 
 
 class RecordPage:
-    """Collects the records of one page, by row key."""
+    """Collects the records of the rows that one page of a walk lists, by row key."""
 
-    reads_much = True  # of the slots that the walk comes to
+    reads_much = True  # The walk reads much of each slot, so reading far ahead pays.
     matches: Matches | None = None  # The walk may leave out the keys for which this is false.
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self.in_memory: dict[bytes, bytes] = {}  # when the walk began; b"" hides a row of the engine
+        self.in_memory: dict[bytes, bytes] = {}  # as they were when the walk began; b"" hides a row of the engine
         self.on_disk: dict[bytes, bytes] = {}
 
     def add(self, row_keys: Iterable[bytes], records: list[bytes]) -> None:
-        """Takes records of the engine."""
+        """Notes records that the walk has read from the engine. Of a large record, it keeps only the checksum."""
         are_small = are_plain(records) and max(map(len, records), default=0) <= self.bytes_max
         self.on_disk.update(zip(row_keys, records if are_small else map(self._to_send, records), strict=True))
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """`then` gets (row key, record) of the first rows, which take about `bytes_max`."""
+        """Calls `then` with the (row key, record) pairs of the first rows, up to about `bytes_max`, and the position behind
+        them.
+
+        Records in memory override those of the engine, and removed rows are left out. If the walk has failed, `rows` is None,
+        and `then` gets None.
+        """
         if rows is None:
             then(None, upto)
             return
@@ -50,7 +55,10 @@ class RecordPage:
         then(list(compress(zip(row_keys, found, strict=False), found)), upto)
 
     def _to_send(self, record: bytes) -> bytes:
-        """Of a large collection (V4), and of a record that is larger than a page, only the checksum."""
+        """Returns the record itself, or only its checksum if it is a large collection (V4) or exceeds `bytes_max`.
+
+        For a record that is cut short, it returns UNKNOWN.
+        """
         size = len(record)
         if size <= FORM_AT:  # cut short
             return UNKNOWN

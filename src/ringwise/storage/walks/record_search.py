@@ -31,7 +31,7 @@ def checksum_if(accepts: Callable[[bytes], bool]) -> Select:
 
 
 class JudgedPage(RecordPage):
-    """Keeps of each record of a walk only what `select` returns."""
+    """Collects the records of one page of a walk, but keeps of each only the part that `select` returns."""
 
     reads_much = False  # a small bucket must not pay for the rows of the others
 
@@ -76,7 +76,12 @@ def search(
     names: list[tuple[int, bytes]] | None,
     upto: int,
 ) -> None:
-    """`names` are the (position, row key) of the page, which ends at position `upto`."""
+    """Applies `select` to the records of some rows, and calls `then` with the (row key, result) pairs that are not empty.
+
+    `names` has the (position, row key) of the rows, or is None if their listing has failed, and `then` gets None. `upto` is
+    passed on. A worker reads the records that `find` lacks, up to `bytes_max`. For a further or damaged record, `select` gets
+    None.
+    """
     if names is None:
         then(None, upto)
         return

@@ -79,7 +79,7 @@ class _Walk(NamedTuple):
 
 
 class Walks:
-    """The walks of one store, in the order in which they were requested."""
+    """Lists the row keys of one store from memory and the engine, a page at a time, in the order of the requests."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Walks:
         self.on_disk = on_disk  # whether the engine may have rows
         self._queue: deque[tuple[_Walk, Rows]] = deque()  # for the engine, with the rows from memory
         self._walking = False
-        self._unindexed: list[_Walk] = []  # they wait for an index
+        self._unindexed: list[_Walk] = []  # These walks wait for the index of a large slot.
         self._indexes: dict[int, _Index] = {}  # by identity of the table
 
     def rows(
@@ -112,10 +112,15 @@ class Walks:
         removed: bool = True,
         page: RecordPage | None = None,
     ) -> bool:
-        """List rows of these incarnations, with those that were `removed` since the last flush. False if too many walks wait.
+        """Begins to list about `limit` rows with start <= position < end. Returns False instead if too many walks are
+        waiting.
 
-        `wanted` has a byte for each slot, 1 or 0; empty: all are. `page` gets the records of the rows.
-        For `PartHashes`, the range has to lie in one slot, and no rows are listed.
+        `then` gets the ascending (position, row key) pairs, or None after a failed read, and the position below which the
+        list is complete.
+
+        `live` has the prefixes of the buckets to list. `wanted` has a byte for each slot, which is 1 if the slot is to be
+        listed; b"" means all slots. With `removed`, the list includes the rows that were removed since the last flush. `page`
+        gets the records of the rows. For `PartHashes`, the range has to lie in one slot, and no rows are listed.
         """
         if len(self._queue) + len(self._unindexed) >= WAITING_MAX:
             return False
@@ -129,7 +134,11 @@ class Walks:
         return True
 
     def forget_indexes(self) -> None:
-        """Rows have left the tables of memory. Their length no longer shows which rows an index lacks."""
+        """Discards the indexes of large slots.
+
+        Call it when rows have left the memtable, because the length of a table then no longer shows which rows its index
+        lacks.
+        """
         self._indexes.clear()
 
     def _begin(self, walk: _Walk) -> None:
@@ -154,7 +163,10 @@ class Walks:
     # -- memory
 
     def _records_in_memory(self, walk: _Walk, page: RecordPage) -> tuple[Rows, int]:
-        """Now, because a flush may take them out of memory before the walk ends."""
+        """Lists the walk's rows in the memtables, and gives their records to `page`. Returns the rows and their end position.
+
+        The records are taken now, because a flush may remove them from memory before the walk ends.
+        """
         limit = min(walk.limit, RECORDS_IN_MEMORY) if self.on_disk else walk.limit
         rows, upto = self._in_memory(walk._replace(limit=limit))
         for layer in reversed(self._layers()):
@@ -164,7 +176,11 @@ class Walks:
         return rows, upto
 
     def _unsorted_records(self, walk: _Walk) -> tuple[Table, int]:
-        """Returns about `limit` records of one slot, and the position up to which they have all rows of the range."""
+        """Returns the memtables' records of the walk's one slot, and the position up to which they include all rows of the
+        range.
+
+        Of a large table it takes only about `limit` records. The result may have rows outside the range.
+        """
         records: Table = {}
         upto = walk.end
         for layer in self._layers():
@@ -233,7 +249,10 @@ class Walks:
         return present
 
     def _update_indexes(self, slot: int) -> bool:
-        """Add new rows to the indexes of a large slot. False if a worker has to do it, which then calls `_indexed`."""
+        """Brings the indexes of a slot's large tables up to date, and returns whether they are ready.
+
+        If many rows are new, a worker adds them, and the result is False. `_indexed` then resumes the waiting walks.
+        """
         ready = True
         for layer in self._layers():
             table = layer[slot] if slot < len(layer) else {}
@@ -270,7 +289,7 @@ class Walks:
             self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows, self._dropped.snapshot()))
 
     def _read(self, walk: _Walk) -> tuple[Rows, int]:
-        """Does the worker's share of a walk. Raises ReadFailed."""
+        """Lists the walk's rows in the engine, in a worker. Returns the rows and their end position. Raises ReadFailed."""
         if isinstance(walk.page, PartHashes):
             walk.page.add_memory(walk.live)
         return self._engine.rows(walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
@@ -318,7 +337,7 @@ class _Index:
         return len(self._table) - self._count
 
     def take_missing(self) -> list[bytes]:
-        """The row keys to `add`."""
+        """Returns the row keys that the table has gained since the last call. The caller has to `add` them."""
         row_keys = list(islice(reversed(self._table), self.missing))
         self._count = len(self._table)
         return row_keys
@@ -337,7 +356,11 @@ class _Index:
         return cut(rows, end, walk.limit)
 
     def unsorted(self, start: int, end: int, limit: int) -> tuple[list[bytes], int]:
-        """Returns about `limit` row keys in whole groups, and the position up to which they have all rows of the range."""
+        """Returns about `limit` unsorted row keys from `start` on, and the position below which no key of the range is
+        missing.
+
+        It takes whole groups, so some keys may lie outside the range.
+        """
         row_keys: list[bytes] = []
         size = 0
         for number, group in enumerate(self._groups_in(start, end), start >> _GROUP_SHIFT):
@@ -348,14 +371,14 @@ class _Index:
         return row_keys, end
 
     def _groups_in(self, start: int, end: int) -> list[list[bytes]]:
-        """Returns the groups that overlap a range within the slot."""
+        """Returns the groups of row keys that overlap the positions start <= position < end, which lie in one slot."""
         first = (start & _POSITION_MASK) >> _GROUP_SHIFT
         last = (end - 1 & _POSITION_MASK) >> _GROUP_SHIFT
         return self._groups[first : last + 1]
 
 
 def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
-    """The rows of a slot that the walk lists."""
+    """Returns the sorted (position, row key) pairs of those row keys of a slot that are in the walk's buckets and range."""
     live = walk.live
     start = walk.start
     end = walk.end
@@ -369,7 +392,10 @@ def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
 
 
 def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: bytes) -> Iterator[int]:
-    """The wanted slots that have a row in any layer. 16,384 empty ones take a third of a millisecond."""
+    """Yields the wanted slots from `first` to before `last` that have a row in any layer of the memtable.
+
+    To pass 16,384 empty slots takes a third of a millisecond.
+    """
     for start in range(first, min(last, ALL_SLOTS), SLOTS_AT_ONCE):
         tables = [layer[start : min(last, start + SLOTS_AT_ONCE)] for layer in layers]
         occupied = compress(range(start, last), map(any, zip(*tables, strict=True)) if tables[1:] else tables[0])
@@ -377,9 +403,10 @@ def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: byte
 
 
 def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
-    """The first `limit` of the rows below `upto`, with all others of the last position; and the position behind them.
+    """Shortens a sorted list of rows to about `limit`, and returns it with the position below which it is complete.
 
-    Fewer if their keys are long.
+    That position is `upto` if there are fewer rows. Rows with equal positions are never divided, and long keys lower the
+    limit.
     """
     if sum(map(len, map(_row_key_in, rows))) > PAGE_KEYS_BYTES:
         limit = min(limit, bisect_left(list(accumulate(map(len, map(_row_key_in, rows)))), PAGE_KEYS_BYTES) + 1)
@@ -401,10 +428,13 @@ def walk_engine(
     wanted: bytes,
     page: RecordPage | None = None,
 ) -> tuple[Rows, int]:
-    """`Engine.rows` for an iterator that ends at `end_key(end)`.
+    """Lists about `limit` rows with start <= position < end from an engine's iterator, which must end at `end_key(end)`.
 
-    Storage keys sort by slot, then bucket, then position. So a slot is read bucket by bucket, and a page ends where the first of
-    them reaches the limit. The walk jumps over other slots and buckets.
+    Returns the ascending (position, row key) pairs, and the position below which they are complete. `Engine.rows` explains
+    the arguments.
+
+    Storage keys sort by slot, then bucket, then position. So a slot is read bucket by bucket, and a page ends where the first
+    bucket reaches the limit. The walk jumps over other slots and buckets.
     """
     prefixes = sorted(live)
     if not prefixes:
@@ -460,7 +490,7 @@ def walk_engine(
             key = keys.key
             value = keys.value if page else bytes
             step = keys.next
-            while True:  # HOT
+            while True:  # hot path
                 found.append(stored)
                 records.append(record := value())
                 read += len(stored) + len(record)
@@ -490,7 +520,12 @@ def _behind(group: bytes) -> bytes:
 def occupied_ranges(
     keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int, slots: bytes = b""
 ) -> list[tuple[bytes, bytes]]:
-    """The void ranges of storage keys that have rows, from slot `first` to the end of the iterator (see `Engine.drop`)."""
+    """Returns the ranges of storage keys that have rows with bucket prefixes in the `void` ranges, one for each slot and
+    range.
+
+    It searches from slot `first` to the end of the iterator. If `slots` is not empty, only the slots whose byte in it is 1
+    count.
+    """
     ranges: list[tuple[bytes, bytes]] = []
     highs = [high for _, high in void]
     keys.seek(first.to_bytes(2, "big"))
@@ -514,5 +549,5 @@ def occupied_ranges(
 
 
 def end_key(end: int) -> bytes:
-    """The storage key at which a walk up to position `end` ends: the first one of the next slot."""
+    """Returns the storage key at which a walk up to position `end` stops: the first key behind the walk's last slot."""
     return slots_of_range(0, end)[1].to_bytes(2, "big")
