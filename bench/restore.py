@@ -1,59 +1,104 @@
 """What a restore costs: that of a whole backup, and that of a bucket with one key from the same backup.
 
-    python -m bench.restore [--keys 300000] [--program OTHER/bin/ringwise]
+    python -m bench.restore [--keys 300000] [--cases short,long,hashes] [--engine lsm] [--against OTHER/src]
 
-Three nodes get strings of 300 bytes, and are backed up. Three new nodes are restored. The processor time of the nodes counts
-until they are quiet again.
+Three nodes get the data of a case, and are backed up. Three new nodes are restored from that backup, and with --against, three of
+another version before them. The processor time of a node is that of the busiest one, until all are quiet again.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from harness import servers
 from harness.clients import client_of
 from harness.dev_cluster import DevCluster
-from harness.generator import key_of
-from harness.servers import BenchmarkError, Process
+from harness.generator import command, key_of
+from harness.servers import BenchmarkError, Process, processor_seconds
 from harness.trials import Parser, Trial
 
 from bench import capacity, pages
+from bench.processor_time import program_of
 
-VALUE_BYTES = 300
+OPTIONS = "--membership", "wan"
+HASH_FIELDS = 10_000
+
+
+def expiring(items: range) -> bytes:
+    return command(b"SET", key_of(items[0]), capacity.text(100), b"EX", b"9000")
+
+
+def fields(items: range) -> bytes:
+    words = (word for item in items for word in (key_of(item), capacity.text(20)))
+    return command(b"HSET", b"hash%d" % (items[0] // HASH_FIELDS), *words)
+
+
+# Each function returns the command that writes some keys or fields.
+CASES: dict[str, Callable[[range], bytes]] = {
+    "short": capacity.strings(lambda: capacity.text(100)),
+    "long": capacity.strings(lambda: capacity.text(1_000)),
+    "expiring": expiring,
+    "hashes": fields,
+}
 
 
 def timed(cluster: DevCluster, program: Path, *words: object) -> list[str]:
-    """The seconds that a command takes, and the processor time of the command, of the nodes, and of both."""
+    """Returns the seconds of a command, the processor seconds of it and of the busiest node, and its peak memory in MB.
+
+    The memory is that of its largest process.
+    """
     system = cluster.system
-    began_s, command_s, nodes_s = time.monotonic(), sum(os.times()[2:4]), system.cpu_seconds()
+    began_s = time.monotonic()
+    before_s = list(map(processor_seconds, system.pids))
     process = Process([program, *words, "--port", cluster.port], cluster.directory / "command")
-    if process.popen.wait():
+    _, status, usage = os.wait4(process.popen.pid, 0)
+    process.popen.returncode = os.waitstatus_to_exitcode(status)
+    if process.popen.returncode:
         raise BenchmarkError(process.tail())
     took_s = time.monotonic() - began_s
     system.settle()
-    command_s, nodes_s = sum(os.times()[2:4]) - command_s, system.cpu_seconds() - nodes_s
-    return [f"{each:.1f}" for each in (took_s, command_s, nodes_s, command_s + nodes_s)]
+    node_s = max(processor_seconds(pid) - before for pid, before in zip(system.pids, before_s, strict=True))
+    seconds = took_s, usage.ru_utime + usage.ru_stime, node_s
+    return [*(f"{each:.2f}" for each in seconds), str(usage.ru_maxrss // 1024)]
 
 
-def measure(trial: Trial, keys: int, program: Path) -> None:
-    backups, options = trial.directory / "backups", ("--membership", "wan")
-    fill, at_once = capacity.strings(lambda: capacity.text(VALUE_BYTES)), capacity.FILLED_AT_ONCE
-    with DevCluster(trial.directory / "old", *options, program=program) as old:
-        with client_of(old.port, db=1) as client:
+def measure_case(trial: Trial, case: str, keys: int, engine: str, programs: dict[str, Path]) -> list[list[str]]:
+    backups = trial.directory / f"{case}-backups"
+    at_once = 1 if case == "expiring" else capacity.FILLED_AT_ONCE
+    with DevCluster(trial.directory / f"{case}-saved", *OPTIONS) as saved:
+        saved.command("bucket", "set", 0, "--engine", engine, "--port", saved.port)
+        with client_of(saved.port, db=1) as client:
             client.set("only", "one")
-        pages.send(old.system, [fill(range(keys)[at : at + at_once]) for at in range(0, keys, at_once)], 4)
-        rows = [["backup", *timed(old, program, "backup", backups)]]
-    with DevCluster(trial.directory / "new", *options, program=program) as new:
-        rows.append(["restore", *timed(new, program, "restore", backups)])
-        rows.append(["restore of one key", *timed(new, program, "restore", backups, "--bucket", 1, "--as", 2)])
-        trial.expect(servers.ask(new.port, "STRLEN", key_of(keys - 1).decode()) == VALUE_BYTES, "a key is missing")
-    trial.table(f"{keys:,} keys, seconds", ["", "duration", "processor: command", "nodes", "both"], rows)
+        commands = [CASES[case](range(keys)[at : at + at_once]) for at in range(0, keys, at_once)]
+        pages.send(saved.system, commands, connections=4 if at_once > 1 else 50)
+        saved.command("backup", backups, "--port", saved.port, timeout_s=600)
+        count = servers.ask(saved.port, "DBSIZE")
+    rows = []
+    for title, program in programs.items():
+        with DevCluster(trial.directory / f"{case}-{title}", *OPTIONS, program=program) as new:
+            rows.append([case, title, "restore", *timed(new, program, "restore", backups)])
+            trial.expect(servers.ask(new.port, "DBSIZE") == count, "a key is missing")
+            one_key = timed(new, program, "restore", backups, "--bucket", 1, "--as", 2)
+            rows.append([case, title, "restore of one key", *one_key])
+    return rows
+
+
+def measure(trial: Trial, keys: int, cases: str, engine: str, against: Path | None) -> None:
+    programs = {"other": program_of(trial, "other", against, sys.executable)} if against else {}
+    programs["this"] = servers.RINGWISE
+    rows = [row for case in cases.split(",") for row in measure_case(trial, case, keys, engine, programs)]
+    columns = ["case", "version", "", "seconds", "processor: command", "a node", "MB of the command"]
+    trial.table(f"{keys:,} keys or fields", columns, rows)
 
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--keys", type=int, default=300_000)
-    parser.add_argument("--program", type=Path, default=servers.RINGWISE, help="of another version")
+    parser.add_argument("--cases", default="short", help=f"some of {', '.join(CASES)}")
+    parser.add_argument("--engine", choices=["lsm", "btree"], default="lsm")
+    parser.add_argument("--against", type=Path, help="the source of another version")
     parser.run(measure)

@@ -40,7 +40,7 @@ from ringwise.core.cluster.document import BucketRules, Document, Member, Topolo
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.lineage import DiskMark, Lineage
 from ringwise.core.cluster.paxos import Paxos, PaxosStateDamaged
-from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
@@ -66,6 +66,7 @@ from ringwise.core.data.merging.outline import encode_outline, whole_size_of
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.rdb.primitives import RdbError
 from ringwise.core.data.record import Delta, Record, Sibling
+from ringwise.core.data.row_batch import BatchMaker
 from ringwise.core.data.strings import large_string, pages, patches
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.counter import number_of
@@ -85,8 +86,9 @@ from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode_order
-from ringwise.core.transfer import restore
-from ringwise.core.transfer.restored_chunks import chunks_of
+from ringwise.core.transfer import older_restores, restore
+from ringwise.core.transfer.older_restores import chunks_of
+from ringwise.core.transfer.task_notes import TaskNote, decode_notes
 from ringwise.runtime import last_backups
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
@@ -538,18 +540,36 @@ def times_of_last_backups() -> Decoder:
     return Decoder([b'{"good_ms":1,"complete_ms":2}'], decode, cost=4)
 
 
-@covers("core/transfer/restored_chunks.py")
+@covers("core/transfer/older_restores.py")
 def restored_part() -> Decoder:
     def decode(data: bytes) -> object:
-        return restore._checked(bytearray(data))
+        return older_restores.checked(bytearray(data))
 
     return Decoder(list(chunks_of(RKEY, _collection())), decode, (RecordDamaged, *MALFORMED))
 
 
-@covers("core/transfer/restore.py", "core/data/merging/validation.py")
+@covers("core/transfer/restore.py")
+def restored_batch() -> Decoder:
+    def decode(data: bytes) -> object:
+        return restore.check_encoded_batch(records.with_checksum(data))
+
+    key = storage_key(slot_of_row(RKEY), RKEY)
+    batches = [BatchMaker(iter([[(key, record)]])).next_batch(10, 1 << 20) for record in (*RECORDS, _collection())]
+    return Decoder(list(map(msgspec.msgpack.encode, batches)), decode, records.UNDECODABLE)
+
+
+@covers("core/transfer/task_notes.py")
+def task_notes() -> Decoder:
+    def decode(data: bytes) -> object:
+        return decode_notes(records.with_checksum(data))
+
+    return Decoder([msgspec.msgpack.encode([TaskNote(b"task", 5, 1 << 63)])], decode, (RecordDamaged,))
+
+
+@covers("core/data/merging/validation.py")
 def restored_record() -> Decoder:
     def decode(data: bytes) -> object:
-        return restore._checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
+        return older_restores.checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
 
     return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
 

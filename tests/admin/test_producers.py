@@ -2,33 +2,28 @@
 
 import multiprocessing
 import os
-from contextlib import closing
 from functools import partial
-from itertools import pairwise
 
 import pytest
 
-from ringwise.admin.producers import produced
-
-ENDLESS = partial(range, 1 << 60)
+from ringwise.admin.producers import in_a_process
 
 
-def test_all_items_come_and_those_that_continue_stay_together():
-    items = list(produced([partial(range, 5_000), partial(range, 5_000, 10_000)], lambda item: item % 10 != 9))
-    assert sorted(items) == list(range(10_000))
-    assert all(after == item + 1 for item, after in pairwise(items) if item % 10 != 9)
+def test_each_call_gets_all_its_items():
+    with in_a_process(range) as items:
+        assert list(items(5_000)) == list(range(5_000)) and list(items(2)) == [0, 1]
 
 
 @pytest.mark.parametrize(
-    ("failing", "error"), [(partial(map, int, "12x"), ValueError), (partial(os._exit, 0), ChildProcessError)]
+    ("failing", "argument", "error"), [(partial(map, int), "12x", ValueError), (os._exit, 0, ChildProcessError)]
 )
-def test_a_failure_is_raised_and_ends_the_others(failing, error):
-    with pytest.raises(error):
-        sum(produced([ENDLESS, failing], lambda _: False))
+def test_a_failure_is_raised(failing, argument, error):
+    with pytest.raises(error), in_a_process(failing) as items:
+        sum(items(argument))
     assert not multiprocessing.active_children()
 
 
-def test_producers_end_when_no_more_is_taken():
-    with closing(produced([ENDLESS, ENDLESS], lambda _: False)) as items:
-        assert next(items) == 0
+def test_the_process_ends_when_no_more_is_taken():
+    with in_a_process(range) as items:
+        assert next(items(1 << 60)) == 0
     assert not multiprocessing.active_children()

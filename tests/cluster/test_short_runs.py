@@ -33,7 +33,7 @@ RUNS = {
     "bench.processor_time src --only incr --pairs 1 --seconds 0.01": "| INCR, 500 keys | # | # | # (# to #) |",
     "bench.pubsub --subscribers 3 --repetitions 1 --seconds 0.01": "| Ringwise | # | # | # | # | # | 0 |",
     "bench.rename src --only board --members 200 --pairs 1": "| board | # / # = # | # / # = # |",
-    "bench.restore --keys 100": "| restore of one key | # |",
+    "bench.restore --keys 100": "| short | this | restore of one key | # |",
     "bench.scale 3": "| 3 | # | # | # | # | 12,288 |",
     "bench.scale_cost 3": "| `INCR` | any node | # | 1.0 |",
     "bench.slow_disk --items 1000 --requests 100 --only ringwise": "| HGET | # (#) | # (#) |",

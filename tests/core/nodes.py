@@ -37,7 +37,7 @@ from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.sink import Sink
 from ringwise.sim.lockstep import LockstepCluster
 from ringwise.sim.nodes import document_of
-from ringwise.storage.bulk.sums import may_pass_the_log
+from ringwise.storage.bulk.sums import check_keys, may_pass_the_log
 from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import cut
@@ -57,6 +57,7 @@ class DictIngestion:
         return partial(self.check, batch)
 
     def check(self, batch):
+        check_keys(batch.keys)
         return batch
 
     def commit(self, batch, in_haste):
@@ -164,10 +165,6 @@ class DictStore:
             else:
                 self.put(slot, row_key, (held or b"")[:8], record)
         return others
-
-    def take(self, slots, row_keys, records, in_haste):
-        self.position += 1
-        return self.replace_many(slots, row_keys, [b""] * len(row_keys), records)
 
     def stage(self, slot, row_key, trees, then):
         self.compute(lambda: [type(each)(each.root, each.size, 0, each.snapshot) for each in trees], then)

@@ -10,8 +10,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.sim.backups import MediumSnapshot
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.backups.backup import Backup
-from ringwise.storage.backups.batches import Batch, Batches, DamageFound, ranges_of
-from ringwise.storage.backups.reader import Unsettled, records_in
+from ringwise.storage.backups.reader import EVERY_SLOT, BackupReader, Unsettled, records_in
 from ringwise.storage.errors import BackupUnusable
 
 DOTS = DotSource(b"source", b"run1")
@@ -59,16 +58,19 @@ def test_a_snapshot_of_an_earlier_release_needs_no_table_of_contents():
     assert {row_key: record for _, row_key, record in records_in(backup)} == {**ROWS, KEY: NEW}
 
 
-def batches_after_damage(backup, damaged):
-    write(next(iter(backup.snapshots.values()))._medium, {KEY: damaged})
-    return list(Batches(backup, Unsettled([], []), backup.document.owners(), True).of(ranges_of(backup)))
+def records_after_damage(backup, damaged):
+    """Returns the records that a second attempt gets, which avoids the snapshot in which the first has found damage."""
+    first, snapshot = next(iter(backup.snapshots.items()))
+    write(snapshot._medium, {KEY: damaged})
+    reader = BackupReader(backup)
+    with pytest.raises(BackupUnusable):
+        list(reader.records(Unsettled([], []), EVERY_SLOT))
+    assert list(reader.take_damage()) == [first]
+    return {row_key: record for _, row_key, record in reader.records(Unsettled([], []), EVERY_SLOT, avoided={first})}
 
 
 @pytest.mark.parametrize("damaged", [b"", OLD, NEW[:-1] + b"?"], ids=["lost", "outdated", "flipped"])
 def test_only_an_equal_copy_takes_the_place_of_a_damaged_one(damaged):
-    items = batches_after_damage(backup_of(NEW, OLD, NEW), damaged)
-    assert sum(isinstance(each, DamageFound) for each in items) == 1
-    sent = [row for each in items if isinstance(each, Batch) for row in msgspec.msgpack.decode(each.data)]
-    assert dict(sent) == {**ROWS, KEY: NEW} and items[-1].records == len(ROWS) + 1
+    assert records_after_damage(backup_of(NEW, OLD, NEW), damaged) == {**ROWS, KEY: NEW}
     with pytest.raises(BackupUnusable, match="is damaged"):
-        batches_after_damage(backup_of(NEW, OLD, OLD), damaged)
+        records_after_damage(backup_of(NEW, OLD, OLD), damaged)

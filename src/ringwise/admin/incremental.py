@@ -21,6 +21,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -28,9 +29,10 @@ import msgspec
 
 from ringwise.admin.object_store import REQUESTS_AT_ONCE, ObjectMissing, ObjectStore, StoreError
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, with_checksum
-from ringwise.storage.backups.backup import BACKUP_NAME, MANIFEST, SNAPSHOT_NAME
+from ringwise.storage.backups.backup import BACKUP_NAME, SNAPSHOT_NAME
 from ringwise.storage.backups.catalog import State
-from ringwise.storage.backups.snapshot_files import SnapshotFile, checked, copy_file
+from ringwise.storage.backups.fetched_files import RemoteFile
+from ringwise.storage.backups.snapshot_files import FILE_NAME, SnapshotFile, checked
 from ringwise.storage.errors import BackupUnusable
 
 FORMAT = 1
@@ -163,34 +165,40 @@ def read_summary(store: ObjectStore, key: str) -> Summary:
         raise BackupUnusable(f"{store.url}/{key} cannot be read: {error}") from error
 
 
-def fetch(
-    store: ObjectStore, name: str, key: str, directory: Path, show: Callable[[float], None], only_manifests: bool
-) -> None:
-    """Puts the backup whose summary has this key into the directory. Raises StoreError, BackupUnusable and OSError."""
-    summary, files = read_summary(store, key), read_list(store, name)
+def files_of(store: ObjectStore, name: str, key: str, directory: Path) -> dict[Path, RemoteFile]:
+    """Returns the files of the backup whose summary has this key, by the paths that they would have in the directory.
+
+    Raises StoreError, and BackupUnusable if the store lacks one of them.
+    """
+    summary = read_summary(store, key)
+    files = read_list(store, name)
     if not files.snapshots.keys() >= set(summary.snapshots):
         raise BackupUnusable(f"{store.url}/{key} names snapshots that {name}{LIST} lacks")
-    done = 0
+
+    def lacking(file: SnapshotFile) -> BackupUnusable:
+        cause = "--keep has just removed the backup, or a lifecycle rule has removed the file"
+        return BackupUnusable(f"backup {name} lacks {store.url}/{files.key_of(file.digest)}: {cause}")
 
     def pieces(file: SnapshotFile) -> Iterator[bytes]:
-        nonlocal done
-        for piece in store.pieces(files.key_of(file.digest), file.size):
-            done += len(piece)
-            show(done / max(1, summary.size))
-            yield piece
-
-    for snapshot in summary.snapshots:
-        (path := directory / name / snapshot).mkdir(parents=True)
-        for file in (each for each in files.snapshots[snapshot] if each.name == MANIFEST or not only_manifests):
+        try:
+            yield from checked(file, store.pieces(files.key_of(file.digest), 0, file.size))
+        except ObjectMissing as error:
+            raise lacking(file) from error
+        except BackupUnusable as error:
             url = f"{store.url}/{files.key_of(file.digest)}"
-            try:
-                copy_file(file, pieces(file), path, None)
-            except ObjectMissing as error:
-                cause = "--keep has just removed the backup, or a lifecycle rule has removed the file"
-                raise BackupUnusable(f"backup {name} lacks {url}: {cause}") from error
-            except BackupUnusable as error:
-                remedy = f"if that happens again, delete {url}, so that the next backup uploads it anew"
-                raise BackupUnusable(f"{error}; {remedy}") from error
+            remedy = f"if that happens again, delete {url}, so that the next backup uploads it anew"
+            raise BackupUnusable(f"{error}; {remedy}") from error
+
+    stored = store.objects(FOLDER)
+    remote = {}
+    for snapshot in summary.snapshots:
+        for file in files.snapshots[snapshot]:
+            if not FILE_NAME.fullmatch(file.name):
+                raise BackupUnusable(f"{file.name!r} is no file of a snapshot")
+            if file.size and files.key_of(file.digest) not in stored:
+                raise lacking(file)
+            remote[directory / name / snapshot / file.name] = RemoteFile(file.size, partial(pieces, file))
+    return remote
 
 
 def sweep(store: ObjectStore) -> None:

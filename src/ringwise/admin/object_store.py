@@ -175,10 +175,10 @@ class ObjectStore:
 
         return self._repeated(request)
 
-    def pieces(self, key: str, size: int) -> Iterator[bytes]:
-        """Yields the content of an object. Each piece is a request of its own, which is repeated if it fails."""
-        for start in range(0, size, READ_BYTES):
-            yield self._range(key, start, min(size, start + READ_BYTES))
+    def pieces(self, key: str, start: int, end: int) -> Iterator[bytes]:
+        """Yields the bytes of an object between two offsets. Each piece is a request, which is repeated if it fails."""
+        for offset in range(start, end, READ_BYTES):
+            yield self._range(key, offset, min(end, offset + READ_BYTES))
 
     def reader(self, key: str, size: int, show: Callable[[float], None], ahead_bytes: int = 0) -> BinaryIO:
         """As `pieces`, as a stream that can seek. `show` gets the share that has come."""

@@ -1,6 +1,6 @@
-"""Runs generators in processes of their own, and yields their items as they come.
+"""Runs a generator function in a process of its own, and yields its items as they come.
 
-A producer waits until its item is taken, so memory stays bounded; the pools of Python's library collect whole results. It ends
+The process waits until its item is taken, so memory stays bounded; the pools of Python's library collect whole results. It ends
 when its pipe is closed, and so also when this process is killed.
 """
 
@@ -8,67 +8,67 @@ from __future__ import annotations
 
 import multiprocessing
 import signal
-from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import ExitStack, suppress
-from multiprocessing.connection import Connection, wait
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from multiprocessing.connection import Connection
 from typing import Any, TypeVar
 
+A = TypeVar("A")
 T = TypeVar("T")
 
+_DIED = "a process of this command has died; has the machine run out of memory?"
 
-def produced(producers: Sequence[Callable[[], Iterable[T]]], continues: Callable[[T], bool]) -> Generator[T]:
-    """Runs each producer in a process of its own, and yields the items of all as they arrive. A single producer runs in this
-    process.
 
-    If `continues(item)` is true, the next item comes from the same producer. Raises what a producer raises, and
-    ChildProcessError if a process dies.
+@contextmanager
+def in_a_process(function: Callable[[A], Iterable[T]]) -> Iterator[Callable[[A], Iterable[T]]]:
+    """Yields a function that has another process call `function`. The caller takes all items before it calls it again.
+
+    The items raise what `function` raises, and ChildProcessError if the process dies.
     """
-    if len(producers) == 1:
-        yield from producers[0]()
-        return
-    context = multiprocessing.get_context("spawn")  # a fork would lack the threads of RocksDB
-    with ExitStack() as stack:
-        pipes: list[Any] = []
-        for _ in producers:
-            ours, theirs = context.Pipe()
-            with theirs:
-                process = context.Process(target=_produce, args=[theirs])
-                process.start()
-            stack.callback(process.join)
-            pipes.append(stack.enter_context(ours))
-        for pipe, producer in zip(pipes, producers, strict=True):  # only now, so that they start side by side
-            pipe.send(producer)
-        while pipes:
-            for pipe in wait(pipes):
-                while (item := _receive(pipe)) is not None:
-                    yield item
-                    if not continues(item):
-                        break
-                else:
-                    pipes.remove(pipe)
+    context = multiprocessing.get_context("spawn")  # A fork would lack the threads of RocksDB.
+    ours, theirs = context.Pipe()
+    with theirs:
+        process = context.Process(target=_serve, args=[theirs])
+        process.start()
+    try:
+        with ours:
+            ours.send(function)
+            yield partial(_items, ours)
+    finally:
+        process.join()
+
+
+def _items(pipe: Any, argument: object) -> Iterator[Any]:
+    try:
+        pipe.send(argument)
+    except OSError as error:
+        raise ChildProcessError(_DIED) from error
+    while (item := _receive(pipe)) is not None:
+        yield item
 
 
 def _receive(pipe: Any) -> Any:
-    """Returns a producer's next item from its pipe, or None if the producer has finished.
-
-    Raises the exception that the producer has sent, and ChildProcessError if its process has died.
-    """
+    """Returns the next item, or None after the last one."""
     try:
         item = pipe.recv()
     except (EOFError, OSError) as error:
-        raise ChildProcessError("a process of this command has died; has the machine run out of memory?") from error
+        raise ChildProcessError(_DIED) from error
     if isinstance(item, Exception):
         raise item
     return item
 
 
-def _produce(pipe: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent gets Ctrl-C, too
-    with suppress(ConnectionError):  # the parent wants no more
-        try:
-            for item in pipe.recv()():
-                pipe.send(item)
-        except Exception as error:
-            pipe.send(error)
-        else:
-            pipe.send(None)
+def _serve(pipe: Connection) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent gets Ctrl-C, too.
+    with suppress(ConnectionError, EOFError):  # The parent wants no more.
+        function = pipe.recv()
+        while True:
+            argument = pipe.recv()
+            try:
+                for item in function(argument):
+                    pipe.send(item)
+            except Exception as error:
+                pipe.send(error)
+            else:
+                pipe.send(None)

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -19,9 +20,11 @@ from ringwise.admin import incremental
 from ringwise.admin.object_store import REQUESTS_AT_ONCE, ObjectMissing, ObjectStore, StoreBusy, StoreError
 from ringwise.core.cluster.document import Document
 from ringwise.storage.backups.backup import BACKUP_NAME
-from ringwise.storage.backups.backup_archive import first_snapshot, unpack
+from ringwise.storage.backups.backup_archive import first_snapshot, unpack, unpack_small_files
 from ringwise.storage.backups.catalog import SavedBackup, State, is_date
 from ringwise.storage.backups.dates import future_warnings, recency
+from ringwise.storage.backups.engine_files import is_large
+from ringwise.storage.backups.fetched_files import RemoteFile
 from ringwise.storage.backups.retention import Keep, outdated
 from ringwise.storage.errors import BackupUnusable
 
@@ -83,13 +86,30 @@ class S3Backups:
 
     def fetch(
         self, saved: SavedBackup, directory: Path, show: Callable[[float], None], only_manifests: bool = False
-    ) -> None:
-        """Puts a finished backup into the directory. Raises BackupUnusable and OSError, too."""
-        if not saved.key.endswith(ARCHIVE):
-            incremental.fetch(self.store, saved.name, saved.key, directory, show, only_manifests)
-            return
-        with self.store.reader(saved.key, saved.size, show, HEAD_BYTES if only_manifests else 0) as stream:
-            unpack(stream, directory, only_manifests=only_manifests)
+    ) -> dict[Path, RemoteFile]:
+        """Puts a finished backup into the directory. Raises BackupUnusable and OSError, too.
+
+        With `only_manifests`, it leaves out the files that have rows, and returns them by their paths.
+        """
+        if saved.key.endswith(ARCHIVE):
+            with self.store.reader(saved.key, saved.size, show, HEAD_BYTES if only_manifests else 0) as stream:
+                if only_manifests:
+                    return unpack_small_files(stream, directory, partial(self.store.pieces, saved.key))
+                unpack(stream, directory)
+            return {}
+        files = incremental.files_of(self.store, saved.name, saved.key, directory)
+        skipped = {
+            path: files.pop(path) for path in list(files) if only_manifests and is_large("/".join(path.parts[-2:]))
+        }
+        total_bytes = max(1, sum(each.size for each in files.values()))
+        done_bytes = 0
+        for path, file in files.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("wb") as target:
+                for piece in file.pieces():
+                    done_bytes += target.write(piece)
+                    show(done_bytes / total_bytes)
+        return skipped
 
     def upload_archive(
         self, name: str, state: State, ended_ms: int, size: int

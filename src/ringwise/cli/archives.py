@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -15,7 +16,9 @@ from ringwise.cli.backup import STREAM
 from ringwise.cli.jobs import share_progress
 from ringwise.cli.options import PathOrUrl
 from ringwise.cli.output import warn
-from ringwise.storage.backups.backup_archive import unpack
+from ringwise.storage.backups.backup_archive import is_uncompressed, unpack, unpack_small_files
+from ringwise.storage.backups.fetched_files import RemoteFile
+from ringwise.storage.backups.snapshot_files import pieces_between
 
 SOURCE = PathOrUrl(exists=True, allow_dash=True, path_type=Path)
 
@@ -26,31 +29,41 @@ def is_archive(source: Path | str) -> bool:
 
 @contextmanager
 def unpacked(source: Path | str, *, partial: bool = False) -> Iterator[Path]:
-    """Yields a directory with the backup: `source` itself if it is a directory, or else a temporary one with the unpacked
-    archive.
+    """Yields the directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException.
 
-    With `partial`, the newest backup at a URL is taken even if it lacks some members. Raises BackupUnusable or ClickException
-    if the backup cannot be unpacked.
+    With `partial`, the newest backup at a URL is taken even if it lacks some members.
+    """
+    with opened(source, partial=partial, whole=True) as (directory, _):
+        yield directory
+
+
+@contextmanager
+def opened(source: Path | str, *, partial: bool, whole: bool) -> Iterator[tuple[Path, dict[Path, RemoteFile]]]:
+    """Yields the directory of `unpacked`, and the files that it lacks, by their paths.
+
+    Unless it is to be `whole`, it lacks the files with rows, if the source can give them later. A stream cannot.
     """
     if isinstance(source, Path) and not is_archive(source):
-        yield source
+        yield source, {}
         return
     if source == STREAM and sys.stdin.isatty():
         raise click.UsageError("with -, stdin is the archive: redirect it from a file or a program")
     with TemporaryDirectory(prefix="ringwise-archive-") as directory:
         try:
-            _unpack(source, Path(directory), partial)
+            remote = _unpack(source, Path(directory), partial, whole)
         except OSError as error:
             raise click.ClickException(f"the archive cannot be unpacked into {directory} ($TMPDIR): {error}") from error
-        yield Path(directory)
+        yield Path(directory), remote
 
 
-def _unpack(source: Path | str, directory: Path, partial: bool) -> None:
+def _unpack(source: Path | str, directory: Path, partial: bool, whole: bool) -> dict[Path, RemoteFile]:
     if isinstance(source, Path):
         with nullcontext(sys.stdin.buffer) if source == STREAM else source.open("rb") as stream:
+            if not whole and source != STREAM and is_uncompressed(source):
+                return unpack_small_files(stream, directory, functools.partial(pieces_between, source))
             unpack(stream, directory)
-        return
+        return {}
     backups = S3Backups(source, warn)
     saved = backups.chosen(partial=partial)
     with share_progress(f"fetching {saved.key}") as show:
-        backups.fetch(saved, directory, show)
+        return backups.fetch(saved, directory, show, only_manifests=not whole)

@@ -1,43 +1,47 @@
 """`ringwise restore`: fills a new cluster from a backup (S8). One bucket goes another way (restore_bucket.py).
 
-open the snapshots ─▶ BEGIN ─▶ a process for each core checks and merges the copies of some slots (storage/backups/batches.py)
-                            ─▶ this one LOADs their batches into the owners ─▶ VERIFY their Merkle trees ─▶ END
+read the manifests and the hints ─▶ BEGIN ─▶ send the tasks that have no notes (restore_tasks.py)
+all tasks have notes, whichever command has sent them ─▶ VERIFY the Merkle roots ─▶ END
 """
 
 from __future__ import annotations
 
 import functools
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing
+import re
+import shutil
+from collections.abc import Mapping
+from contextlib import ExitStack
 from datetime import datetime
+from operator import xor
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 import msgspec
 from xxhash import xxh32_hexdigest
 
+from ringwise.admin.backup_donor import BackupDonor
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.admin.producers import produced
-from ringwise.admin.supervision.processes import usable_cores
-from ringwise.cli.archives import SOURCE, is_archive, unpacked
+from ringwise.admin.object_store import StoreError
+from ringwise.cli.archives import SOURCE, is_archive, opened
 from ringwise.cli.backup import risk_text
 from ringwise.cli.backups import last_before
 from ringwise.cli.bucket_search import warn_if_empty
 from ringwise.cli.jobs import (
-    THREADS,
     TIMEOUT_S,
     clients_of,
     document_at,
     document_in,
     failure_text,
-    patiently,
     progress,
     run_jobs,
 )
 from ringwise.cli.node_options import at_node
+from ringwise.cli.older_restores import OlderCluster
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result, warn
 from ringwise.cli.restore_bucket import restore_bucket
+from ringwise.cli.restore_tasks import NewCluster, TaskRunner
 from ringwise.cli.times import past_time
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.copies import copies_text
@@ -47,13 +51,29 @@ from ringwise.core.cluster.restoring import SavedBuckets
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backups.backup import Backup, Snapshot, date_warnings, passed_over, snapshots_in
-from ringwise.storage.backups.batches import PIECE_BYTES, Batch, Batches, DamageFound, RangeRead, ranges_of
-from ringwise.storage.backups.reader import BackupReader
+from ringwise.storage.backups.fetched_files import RemoteFile
+from ringwise.storage.backups.tasks import Task, share_of
 from ringwise.storage.errors import StorageError
 from ringwise.storage.integrity.check import BACKUP_REMEDY
 
-RANGES_OF_A_PROCESS = 4  # at least, or its start takes longer than it saves
+ROOM_SHARE = 0.5  # The fetched files of a backup may take this share of the free space in $TMPDIR.
 AGAIN = "The cluster serves no keys until you run this command again"
+
+
+class Share(NamedTuple):
+    """Says which of several machines this is. They are numbered from 1."""
+
+    number: int = 1
+    machines: int = 1
+
+
+def _share_in(_context: click.Context, _option: click.Parameter, text: str | None) -> Share | None:
+    if text is None:
+        return None
+    found = re.fullmatch(r"([0-9]{1,4})/([0-9]{1,4})", text)
+    if found is None or not 1 <= int(found[1]) <= int(found[2]):
+        raise click.BadParameter("write it as 2/4, for the second of four machines")
+    return Share(int(found[1]), int(found[2]))
 
 
 @click.command()
@@ -65,6 +85,12 @@ AGAIN = "The cluster serves no keys until you run this command again"
     callback=past_time,
     help="Take the last backup that ended before this time, such as '14:05', '2026-12-25 14:05 UTC' or '20m ago'.",
 )
+@click.option(
+    "--share",
+    metavar="I/N",
+    callback=_share_in,
+    help="Restore only the I-th of N shares, such as 2/4. Run the command for each share, on a machine of its own.",
+)
 @click.option("--bucket", metavar="NAME", help="Restore only this bucket, into a running cluster.")
 @click.option("--as", "target", metavar="NAME", help="The name that the bucket gets.  [default: its own]")
 @click.option("--replace", is_flag=True, help="With --bucket: the backup also wins over keys that the bucket has now.")
@@ -74,6 +100,7 @@ def restore(
     source: Path | str,
     partial: bool,
     before: datetime | None,
+    share: Share | None,
     bucket: str | None,
     target: str | None,
     replace: bool,
@@ -83,12 +110,15 @@ def restore(
     """Fill a new cluster of any size from a backup, or restore one bucket into a running cluster.
 
     DIR is a backup on this machine, or a directory or an s3:// URL with several, of which the newest finished one is taken.
-    It may also be an archive of 'ringwise backup -', or - for one on stdin. Archives are unpacked into $TMPDIR.
+    It may also be an archive of 'ringwise backup -', or - for one on stdin.
+    The files of an archive or a URL pass through $TMPDIR. An interrupted restore goes on where it has stopped.
 
     With --bucket, exit code 3 means that some keys are left out, and 4 that some were written in the cluster, and have stayed so.
     """
     if bucket is None and (target is not None or replace):
         raise click.UsageError("--as and --replace need --bucket")
+    if bucket is not None and share is not None:
+        raise click.UsageError("--share is for a whole cluster, so it does not go with --bucket")
     if target is not None and not is_label(target):
         raise click.UsageError(f"--as takes a number below {NUMBERED_BUCKETS}, or a name in lower case")
     if before is not None and isinstance(source, Path) and is_archive(source):
@@ -100,23 +130,52 @@ def restore(
     node.call("PING", timeout_s=TIMEOUT_S)  # before the download, which may take long
     with ExitStack() as stack:
         try:
-            directory = stack.enter_context(unpacked(chosen, partial=partial))
+            directory, remote = stack.enter_context(opened(chosen, partial=partial, whole=bucket is not None))
         except StorageError as error:
             raise click.ClickException(f"{error}. Nothing was restored") from error
-        backup = _opened(directory, partial)
+        donor = _donor_of(directory, remote, partial)
+        backup = donor.backup
         if bucket is not None:
             warn_if_empty(backup, bucket, source, before)
             return restore_bucket(backup, bucket, target or bucket, replace, node, as_json)
-        _restore(backup, node, as_json)
+        _restore(donor, share or Share(), node, as_json)
     return 0
 
 
-def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
+def _restore(donor: BackupDonor, share: Share, node: NodeClient, as_json: bool) -> None:
+    """Restores this machine's share of a backup. If no other share is left, it ends the restore."""
+    backup = donor.backup
     try:
-        with closing(BackupReader(backup)) as reader:
-            unsettled = reader.unsettled()
+        unsettled = donor.unsettled()
     except (StorageError, PageUnreadable, OSError) as error:
         raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
+    tasks = donor.tasks()
+    cluster, clients = _begin(backup, share, node)
+    try:
+        TaskRunner(donor, unsettled, cluster).run(share_of(tasks, *share))
+        records = _verify(cluster, clients, tasks)
+        if records is None and share.machines == 1:
+            raise click.ClickException("a member has lost the notes of some tasks")
+    except StorageError as error:
+        raise click.ClickException(
+            f"{error}. This cluster serves no keys. Start a new one, and {BACKUP_REMEDY}"
+        ) from error
+    except (CallError, StoreError, OSError, OverflowError, click.ClickException) as error:
+        if not _has_ended(node):
+            raise click.ClickException(f"{error}. {AGAIN}") from error
+        records = None
+        text = f"another command has ended the restore of backup {backup.name}"
+    else:
+        text = f"restored share {share.number} of {share.machines} of backup {backup.name}; the last share ends the restore"
+    if records is not None:
+        users = [msgspec.msgpack.encode(backup.document.users)] if backup.document.users else []
+        node.call("RW.RESTORE", "END", cluster.name, *users, timeout_s=TIMEOUT_S)
+        text = f"restored {records:,} records of backup {backup.name}; each node's hash tree equals the backup's"
+    print_result(as_json, {"backup": backup.name, "records": records, "missing": backup.missing}, text)
+
+
+def _begin(backup: Backup, share: Share, node: NodeClient) -> tuple[NewCluster, dict[Member, NodeClient]]:
+    """Gives the cluster the buckets of the backup, unless an earlier run has done so. Returns it, and a client of each member."""
     # Other snapshots give other records, which a second run must not mix with those of the first.
     name = f"{backup.name}-{xxh32_hexdigest(b''.join(sorted(backup.snapshots)))}"
     saved = backup.document
@@ -125,25 +184,48 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
     for before, rules in zip(saved.buckets, document.buckets, strict=True):
         if before.n != rules.n:
             click.echo(f"bucket {rules.label}: N is {copies_text(rules.n)}, and was {copies_text(before.n)}", err=True)
+    clients = clients_of(document, node)
+    by_id = {member.id: client for member, client in clients.items()}
+    allows = document_at(node).allows
+    if allows(Format.BULK_ROWS):
+        return NewCluster(name, by_id, document.owners()), clients
+    if share.machines > 1:
+        raise click.ClickException(f"these nodes are too old for --share. {AGAIN}, without that option")
+    return OlderCluster(name, by_id, document.owners(), allows(Format.RESTORE_IN_PARTS)), clients
+
+
+def _verify(cluster: NewCluster, clients: dict[Member, NodeClient], tasks: list[Task]) -> int | None:
+    """Compares the Merkle root of each member with its notes, and returns the number of all records.
+
+    Returns None if other shares are still to come. Raises ClickException and CallError.
+    """
+    notes = cluster.notes()
+    if any(cluster.lacking(task, notes) for task in tasks):
+        return None
+    names = [task.name for task in tasks]
+    records = {}
+    failures: dict[Member, str] = {}
+    for member, result in run_jobs(clients, failures, "verifying", "RW.RESTORE", "VERIFY", cluster.name).items():
+        own = list(filter(None, map(notes[member.id].get, names)))
+        records.update({each.task: each.records for each in own})
+        if int(result["root"], 16) != functools.reduce(xor, (each.root for each in own), 0):
+            cluster.forget(member.id)
+            failures[member] = "its records differ from those of the backup, so the next run sends them all again"
+    if failures:
+        raise click.ClickException(failure_text(failures))
+    return sum(records.values())
+
+
+def _has_ended(node: NodeClient) -> bool:
+    """Returns whether the cluster is known to serve keys. A command that has shared the work may have ended the restore."""
     try:
-        takes_parts = document_at(node).allows(Format.RESTORE_IN_PARTS)
-        records = _load(Batches(backup, unsettled, document.owners(), takes_parts), name, clients_of(document, node))
-    except StorageError as error:
-        raise click.ClickException(
-            f"{error}. This cluster serves no keys. Start a new one, and {BACKUP_REMEDY}"
-        ) from error
-    except (CallError, OSError, OverflowError) as error:
-        raise click.ClickException(f"{error}. {AGAIN}") from error
-    users = [msgspec.msgpack.encode(saved.users)] if saved.users else []
-    node.call("RW.RESTORE", "END", name, *users, timeout_s=TIMEOUT_S)
-    print_result(
-        as_json,
-        {"backup": backup.name, "records": records, "missing": backup.missing},
-        f"restored {records:,} records of backup {backup.name}; each node's hash tree equals the backup's",
-    )
+        return document_at(node).formed
+    except CallError:  # The caller reports its own error.
+        return False
 
 
-def _opened(directory: Path, partial: bool) -> Backup:
+def _donor_of(directory: Path, remote: Mapping[Path, RemoteFile], partial: bool) -> BackupDonor:
+    """Chooses the backup in a directory, and checks that its snapshots are whole. Raises ClickException."""
     try:
         snapshots = snapshots_in(directory, partial=partial)
         backup = Backup([Snapshot(path) for path in snapshots])
@@ -157,70 +239,15 @@ def _opened(directory: Path, partial: bool) -> Backup:
             if not partial:
                 raise click.ClickException(f"{text}. Copy what is missing, name an earlier backup, or say --partial")
             click.echo(text, err=True)
-        for snapshot in backup.snapshots.values():
+        donor = BackupDonor(backup, remote, int(ROOM_SHARE * shutil.disk_usage(directory).free))
+        for member, snapshot in backup.snapshots.items():
             if snapshot.manifest.contents is None:
                 with progress(f"verifying {snapshot.path.name}") as show:
-                    snapshot.verify(show)
+                    donor.verify(member, show)
+            elif not remote:
+                snapshot.open().close()
     except StorageError as error:
         raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
     except (OSError, TopologyTooNew) as error:
         raise click.ClickException(str(error)) from error
-    return backup
-
-
-def _load(batches: Batches, name: str, clients: dict[Member, NodeClient]) -> int:
-    """Returns the number of records, when the disks of all owners have them."""
-    ranges = ranges_of(batches.backup)
-    processes = max(1, min(usable_cores(), len(ranges) // RANGES_OF_A_PROCESS))
-    producers = [functools.partial(batches.of, ranges[first::processes]) for first in range(processes)]
-    items = produced(producers, lambda item: isinstance(item, Batch) and item.is_part)
-    count = slots_done = 0
-    with ThreadPoolExecutor(THREADS) as pool, progress("restoring") as show, closing(items):
-        senders = {member.id: _Sender(client, name, pool) for member, client in clients.items()}
-        for item in items:
-            match item:
-                case Batch(owners, data):
-                    for owner in owners:
-                        senders[owner].send(data)
-                case RangeRead(slots, records, roots):
-                    count += records
-                    slots_done += len(slots)
-                    for owner, root in roots.items():
-                        senders[owner].root ^= root
-                case DamageFound(text):
-                    click.echo(f"{text}. Looking for equal copies in the other snapshots", err=True)
-            show(slots_done)
-        for sender in senders.values():
-            sender.wait()
-    failures: dict[Member, str] = {}
-    for member, result in run_jobs(clients, failures, "verifying", "RW.RESTORE", "VERIFY", name).items():
-        if int(result["root"], 16) != senders[member.id].root:
-            failures[member] = "its records differ from those of the backup; has it restarted?"
-    if failures:
-        raise click.ClickException(f"{failure_text(failures)}. {AGAIN}")
-    return count
-
-
-class _Sender:
-    """The batches for one member. The member checks one batch while the next one is filled."""
-
-    def __init__(self, client: NodeClient, name: str, pool: ThreadPoolExecutor) -> None:
-        self.root = 0  # that its Merkle tree must have in the end
-        self._client = client
-        self._name = name
-        self._pool = pool
-        self._request: Future[None] | None = None
-
-    def send(self, batch: bytes) -> None:
-        self.wait()
-        self._request = self._pool.submit(patiently, lambda: self._send_pieces(batch))
-
-    def wait(self) -> None:
-        """Raises the CallError of the last batch."""
-        if self._request is not None:
-            self._request.result()
-
-    def _send_pieces(self, batch: bytes) -> None:
-        for at in range(0, len(batch), PIECE_BYTES):
-            piece = batch[at : at + PIECE_BYTES]
-            self._client.call("RW.RESTORE", "LOAD", self._name, str(at), str(len(batch)), piece, timeout_s=TIMEOUT_S)
+    return donor

@@ -88,7 +88,7 @@ from ringwise.storage.disk import OsDisk
 from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, FlushFailed, StorageError
-from ringwise.storage.identity import NAMED_SLOTS_FILE, TOPOLOGY_FILE, Identity, open_identity
+from ringwise.storage.identity import NAMED_SLOTS_FILE, TASK_NOTES_FILE, TOPOLOGY_FILE, Identity, open_identity
 from ringwise.storage.long_log import shorten_log
 from ringwise.storage.set_aside import finish_setting_aside, outdated_name, set_aside
 from ringwise.storage.store import Store, StoreConfig
@@ -285,6 +285,11 @@ class Process:
         )
         node.copy_guard.start(disk_mark_file, secrets.token_bytes)
         flushed.resume(node.topology.epoch)
+        node.restore.notes.start(
+            disk.read(TASK_NOTES_FILE) if TASK_NOTES_FILE in disk.names() else None,
+            partial(disk.replace, TASK_NOTES_FILE),
+            partial(log.warning, "task_notes_unreadable"),
+        )
         node.named_slots.start(
             disk.read(NAMED_SLOTS_FILE) if NAMED_SLOTS_FILE in disk.names() else None,
             partial(disk.replace, NAMED_SLOTS_FILE),

@@ -1,25 +1,29 @@
 """An operator who backs a simulated cluster up amid its faults, and restores the backup into a new one (S8)."""
 
 import random
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-import msgspec
-
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
-from ringwise.core.data.record import encoded
-from ringwise.core.transfer.restore import in_parts
+from ringwise.core.node import Node
+from ringwise.core.transfer.task_notes import TaskNote, decode_notes
 from ringwise.sim.cluster import ASK_TIMEOUT_MS, Cluster
 from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.sim.machine import Machine
 from ringwise.sim.member_changes import Steps
 from ringwise.storage.backups.backup import Backup, Manifest, Snapshot
-from ringwise.storage.backups.reader import records_in
+from ringwise.storage.backups.reader import BackupReader
+from ringwise.storage.backups.tasks import Task, TaskRead, batches_of, tasks_of
 from ringwise.storage.errors import DataLost
 from ringwise.storage.integrity.verification import Verification
 
 NAME = "simulated"
 PAUSE_MS = 300.0
+
+Request = Callable[[Callable[[object], None]], None]  # It gets the callback for its answer.
 
 
 class MediumSnapshot(Snapshot):
@@ -97,24 +101,43 @@ def restore(backup: Backup, cluster: Cluster) -> None:
     cluster.change_buckets(partial(end_restore, backup=NAME))
 
 
-def load(backup: Backup, cluster: Cluster) -> None:
-    """Begins a restore and loads the records of the backup into their owners, but does not end the restore."""
+def load(backup: Backup, cluster: Cluster, tasks: Sequence[Task] | None = None) -> None:
+    """Runs a restore without its last step, for all tasks or for these. It leaves out what a node has a note of."""
     saved = SavedBuckets.of(backup.document)
     cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
-    records = list(records_in(backup))
-    for node in cluster.nodes:
-        rows = []
-        batches = list[bytes]()
-        for row_key, record in (
-            (row_key, record) for slot, row_key, record in records if node.topology.stores(node.id, slot)
-        ):
-            if parts := in_parts(row_key, record):
-                batches += parts
-            else:
-                rows.append((row_key, encoded(record)))
-        for batch in (*batches, msgspec.msgpack.encode(rows)):
-            cluster.scheduler.run_until(
-                lambda: not any(each.store.overloaded for each in cluster.nodes), ASK_TIMEOUT_MS
-            )
-            cluster.ask(cluster.machine(node.name), partial(node.restore.load, NAME, 0, len(batch), batch))
-        cluster.ask(cluster.machine(node.name), partial(node.store.checkpoint, lambda: None))  # as VERIFY does
+    for machine, request in requests_of(backup, cluster, tasks_of(backup, 0, 0) if tasks is None else tasks):
+        cluster.scheduler.run_until(lambda: all(map(_has_room, cluster.nodes)), ASK_TIMEOUT_MS)
+        cluster.ask(machine, request)
+
+
+def requests_of(backup: Backup, cluster: Cluster, tasks: Sequence[Task]) -> Iterator[tuple[Machine, Request]]:
+    """Yields the requests of `ringwise restore` for these tasks, each with the machine that is to get it."""
+    machines = {node.id: cluster.machine(node.name) for node in cluster.nodes}
+    notes = {node.id: decode_notes(node.restore.notes.encode()) for node in cluster.nodes}
+    document = cluster.nodes[0].topology.document
+    assert document is not None
+    owners = document.owners()
+    with closing(BackupReader(backup)) as reader:
+        unsettled = reader.unsettled()
+        for task in tasks:
+            name = task.name
+            stream = b"%b %f" % (name, cluster.scheduler.now_ms)
+            positions = {member: 0 for member in sorted(task.members(owners)) if name not in notes[member]}
+            for item in batches_of(reader.runs(unsettled, task.slots, task.buckets), owners):
+                for member, position in positions.items():
+                    node = machines[member].node
+                    assert node is not None
+                    if isinstance(item, TaskRead):
+                        note = TaskNote(name, item.records, item.roots.get(member, 0))
+                        yield machines[member], partial(node.restore.end_task, NAME, stream, position, note)
+                    elif member in item.owners:
+                        data = item.data
+                        yield (
+                            machines[member],
+                            partial(node.restore.take_piece, NAME, stream, position, len(data), data),
+                        )
+                        positions[member] += len(data)
+
+
+def _has_room(node: Node) -> bool:
+    return not node.store.overloaded and node.store.ingested_share < 1

@@ -44,7 +44,7 @@ from ringwise.sim.witness import Witness
 from ringwise.sim.witnessed_node import WitnessedDots, WitnessedNode, WitnessedStore
 from ringwise.sim.worker import VirtualWorker
 from ringwise.storage.disk_mark_file import DiskMarkFile
-from ringwise.storage.identity import Identity, open_identity
+from ringwise.storage.identity import TASK_NOTES_FILE, Identity, open_identity
 from ringwise.storage.store import StoreConfig
 
 TOPOLOGY_FILE = "topology"
@@ -467,6 +467,8 @@ class Machine:
         node.witness = world.witness
         self._has_moved = topology.members.get(member.id, member).host != member.host
         node.copy_guard.start(DiskMarkFile(disk), rng.randbytes)
+        notes = disk.read(TASK_NOTES_FILE) if TASK_NOTES_FILE in disk.names() else None
+        node.restore.notes.start(notes, partial(disk.replace, TASK_NOTES_FILE), _never_damaged)
         node.set_dialing(True)
         node.liveness.watchers.append(partial(world.member_changed, self))
         node.fallbacks.watchers.append(self._fallback_counted)
@@ -681,3 +683,7 @@ class Machine:
             self._join_ms = now_ms
             link.outbox.append(encode(Join(self._node.member)))
             link.flush()
+
+
+def _never_damaged(reason: Exception) -> None:
+    raise AssertionError("a file that is replaced atomically cannot be read") from reason

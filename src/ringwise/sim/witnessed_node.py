@@ -106,11 +106,6 @@ class WitnessedStore(Store):
     ) -> list[int]:
         return self._report(row_keys, records, super().replace_many(slots, row_keys, bases, records))
 
-    def take(
-        self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
-    ) -> list[int]:
-        return self._report(row_keys, records, super().take(slots, row_keys, records, in_haste))
-
     def _report(self, row_keys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
         for position, row_key in enumerate(row_keys):
             if position not in refused and not needs_conversion(records[position]):

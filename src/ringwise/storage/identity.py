@@ -34,6 +34,7 @@ INCARNATION_BYTES = 4
 
 TOPOLOGY_FILE = "topology"
 NAMED_SLOTS_FILE = "slots"  # core/keyspace/named_slots.py
+TASK_NOTES_FILE = "restored"  # core/transfer/task_notes.py
 _FILE = "identity"
 _ORIGINAL = "original"  # the fingerprint of the identity file that a clean stop wrote
 _CHECKSUM = b',"checksum":"%b"}'  # the last field

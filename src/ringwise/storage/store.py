@@ -5,7 +5,7 @@ Slow work runs in the worker, and long work in slices of `background`.
 Invariants
 * What the log has above the engine's position is also in the memtable or the frozen one, at every moment. So no appended write is
   missing after a crash (S2).
-* Records that were *taken* from another owner are in no log. A crash before their flush loses them, with their summaries (T4).
+* Ingested rows (bulk/) are in no log. A crash before their flush loses them, with their summaries (T4).
 * There is one flush at a time. While the memtable has more than twice its limit, the store is `overloaded`.
 """
 
@@ -348,24 +348,6 @@ class Store(Records, StoreLog):
             chunks = list(map(self.memory.as_logged, chunks))
         return self._log.append(chunks)
 
-    def take(
-        self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
-    ) -> list[int]:
-        """Puts records of another owner past the log, if their keys are absent. Returns the positions of the others."""
-        with suppress(LogFailed):  # `failed` tells it
-            self._log.append([_NO_ROWS])  # the position names a flush (S6), so the next one needs another
-        if self.failed or is_memory_row(row_keys[0]):
-            return list(range(len(row_keys)))
-        others = self.put_absent(slots, row_keys, records)
-        if count := len(row_keys) - len(others):
-            size = (
-                sum(map(len, row_keys)) + sum(map(len, records)) - sum(len(row_keys[at] + records[at]) for at in others)
-            )
-            self._memtable_records += count
-            self._memtable_bytes += size + ENTRY_BYTES * count
-            self.is_in_haste = in_haste
-        return others
-
     def begin_ingestion(self) -> Ingestion:
         """Returns the ingestion for the batches of one sender."""
         port = StorePort(self._next_position, lambda: self._reads.flushes, self._in_memory, self._note_ingested)
@@ -398,7 +380,7 @@ class Store(Records, StoreLog):
         return self._ingested.new.size_bytes / self._memtable_bytes_max
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Does the same for a caller that appends the records. Their flush leaves them out of the cache."""
+        """Puts the records whose keys are absent, and returns the positions of the others. Their flush passes the cache by."""
         others = self._put_absent(slots, row_keys, records)
         if len(others) < len(row_keys):
             self._taken_slots.update(slots)
@@ -416,7 +398,7 @@ class Store(Records, StoreLog):
             self._worker.submit(lambda: result, then)
 
         with suppress(LogFailed):  # `background` tells it
-            self._log.append([_NO_ROWS])  # as in `take`
+            self._log.append([_NO_ROWS])  # The position names a flush (S6), so the next one needs another.
         self._stagings.append(Staging(storage_key(slot, row_key), trees, in_a_turn))
         self._flush_due = True
 

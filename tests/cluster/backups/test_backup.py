@@ -18,9 +18,11 @@ import redis
 from checks.durability.backup import connect, run, value_of
 from tests.cluster.backup_commands import ringwise, running
 
+from ringwise.cli import restore_tasks
 from ringwise.core.errors import Refused
 from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.worker import ThreadWorker
+from ringwise.storage.backups import tasks
 from ringwise.storage.backups.backup import begin_snapshot, snapshots_in
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import BackupUnusable
@@ -65,10 +67,9 @@ def test_a_restore_that_fails_is_run_again(source: Path, tmp_path: Path, monkeyp
         assert "Nothing was restored" in ringwise("restore", damaged, *at, code=1)
         assert "lacks the snapshot of n2" in ringwise("restore", source / "partial", *at, code=1)
 
-        sender = import_module("ringwise.cli.restore")._Sender
-        send, is_lost = sender._send_pieces, iter([False, True])
-        with monkeypatch.context() as patch:  # the node loses a batch, as in a power cut
-            patch.setattr(sender, "_send_pieces", lambda *arguments: next(is_lost, False) or send(*arguments))
+        terms_of = tasks._terms_of
+        with monkeypatch.context() as patch:  # as if the node had other records than it has got
+            patch.setattr(tasks, "_terms_of", lambda batch: [term >> 1 for term in terms_of(batch)])
             assert "records differ" in ringwise("restore", source / "partial", "--partial", *at, code=1)
         cluster.kill(1)
         cluster.command("dev", "start", "n1")
@@ -86,8 +87,8 @@ def test_a_restore_that_fails_is_run_again(source: Path, tmp_path: Path, monkeyp
 
 
 def test_several_processes_restore_around_damage(source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.storage.backups.batches.RANGE_RECORDS", 400)
-    monkeypatch.setattr(import_module("ringwise.cli.restore"), "usable_cores", lambda: 2)
+    monkeypatch.setattr(tasks, "TASK_RECORDS", 2_000)
+    monkeypatch.setattr(restore_tasks, "usable_cores", lambda: 2)
     for name, count in (("one", 1), ("both", 2)):
         for snapshot in snapshots_in(Path(shutil.copytree(source / "backups", tmp_path / name)))[:count]:
             flip("btree/*", b"k777")(snapshot)
@@ -102,8 +103,8 @@ def test_several_processes_restore_around_damage(source: Path, tmp_path: Path, m
 
 
 def test_a_cluster_serves_nothing_of_a_damaged_backup(source, tmp_path, monkeypatch):
-    monkeypatch.setattr("ringwise.storage.backups.batches.RANGE_RECORDS", 400)  # some ranges precede the damage
-    monkeypatch.setattr(import_module("ringwise.cli.restore"), "usable_cores", lambda: 1)
+    monkeypatch.setattr(tasks, "TASK_RECORDS", 2_000)  # some tasks precede the damage
+    monkeypatch.setattr(restore_tasks, "usable_cores", lambda: 1)
     for snapshot in snapshots_in(Path(shutil.copytree(source / "backups", tmp_path / "damaged"))):
         flip("btree/*", b"k777")(snapshot)
     commands = "GET k1", "MGET k1 k2", "EXISTS k1", "HGETALL h", "SCAN 0", "KEYS *", "RANDOMKEY", "DUMP k1"

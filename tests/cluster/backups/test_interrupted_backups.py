@@ -132,12 +132,11 @@ def test_after_a_total_loss_neither_new_backups_nor_broken_restores_lose_a_key(s
                 ringwise("backup", place, *options, "--port", new.port)
             assert only in names_in(place) and len(names_in(place)) == 2
         words = "restore", place / only, "--port", new.port
-        stages = [
-            (stage, interrupts) for stage in ("BEGIN", "LOAD", "VERIFY", "RW.JOB") for interrupts in (False, True)
-        ]
+        requests = "BEGIN", "NOTES", "ROWS", "COMMIT", "VERIFY", "RW.JOB"
+        stages = [(stage, interrupts) for stage in requests for interrupts in (False, True)]
         for stage, interrupts in (*stages, ("END", False)):
             with failing(stage, interrupts):
-                assert "restored" not in ringwise(*words, code=1)
+                assert "records of backup" not in ringwise(*words, code=1)
         assert f"restored {len(VALUES)} records" in ringwise(*words)
         assert client.mget(list(VALUES)) == list(VALUES.values())
 

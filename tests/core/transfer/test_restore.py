@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import permutations
 
@@ -19,18 +20,21 @@ from ringwise.core.cluster.document_changes import ChangeRefused, first_document
 from ringwise.core.cluster.paxos import Change
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
-from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS
+from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.ballots import ballot_of
-from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.keys import KEY_AT, BucketIncarnation, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import COUNTER_AT, FORM_AT, with_checksum
+from ringwise.core.data.row_batch import RowBatch
 from ringwise.core.data.types.or_map import pack_field
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.transfer.restore import encode_batch
+from ringwise.core.transfer.task_notes import TaskNote
 from ringwise.sim.nodes import member_of
 from ringwise.storage.backups.backup import slots_at_risk
 from ringwise.storage.backups.reader import merge_copies
@@ -185,12 +189,44 @@ def restoring() -> Cluster:
     return cluster
 
 
-def load(cluster: Cluster, *rows: tuple[bytes, bytes]) -> Failure | None:
+def answer_to(cluster: Cluster, request: Callable[..., None]) -> Failure | None:
     results: list[Failure | None] = []
-    batch = msgspec.msgpack.encode(rows)
-    cluster.nodes[0].restore.load("b", 0, len(batch), batch, results.append)
+    request(results.append)
     until(cluster, lambda: bool(results))
     return results[0]
+
+
+def send(cluster: Cluster, data: bytes, position: int = 0) -> Failure | None:
+    return answer_to(cluster, partial(cluster.nodes[0].restore.take_piece, "b", b"stream", position, len(data), data))
+
+
+def batch_of(*rows: tuple[bytes, bytes], slot: int | None = None) -> bytes:
+    row_keys = [row_key.ljust(KEY_AT, b"\0") for row_key, _ in rows]
+    keys = [storage_key(slot_of_row(row_key) if slot is None else slot, row_key) for row_key in row_keys]
+    ordered = sorted(zip(keys, (record for _, record in rows), strict=True))
+    return encode_batch(RowBatch([key for key, _ in ordered], [record for _, record in ordered]))
+
+
+def load(cluster: Cluster, *rows: tuple[bytes, bytes]) -> Failure | None:
+    return send(cluster, batch_of(*rows))
+
+
+def load_as_0_8_0(cluster: Cluster, *rows: tuple[bytes, bytes]) -> Failure | None:
+    batch = msgspec.msgpack.encode(rows)
+    return answer_to(cluster, partial(cluster.nodes[0].older_restore.load, "b", 0, len(batch), batch))
+
+
+def test_a_stream_takes_no_batch_that_is_damaged_misplaced_or_out_of_turn() -> None:
+    cluster = restoring()
+    batch = batch_of((ROW, OLD))
+    assert "checksum" in str(send(cluster, batch[:-1] + b"?"))
+    assert "wrong slot" in str(send(cluster, batch_of((ROW, OLD), slot=slot_of_row(ROW) + 1)))
+    assert "lacks earlier batches" in str(send(cluster, batch, position=1))
+    assert not cluster.stores[0].records
+    assert send(cluster, batch) is None and send(cluster, batch_of((ROW, NEW)), len(batch)) is None
+    assert cluster.stores[0].records == {ROW: NEW}
+    end_early = partial(cluster.nodes[0].restore.end_task, "b", b"stream", len(batch), TaskNote(b"task", 1, 1))
+    assert "lacks earlier batches" in str(answer_to(cluster, end_early))
 
 
 def test_nothing_else_changes_the_cluster_until_the_restore_ends() -> None:
@@ -212,7 +248,8 @@ def test_nothing_else_changes_the_cluster_until_the_restore_ends() -> None:
     assert "only while" in str(load(cluster, (ROW, OLD)))
 
 
-def test_a_batch_with_a_malformed_row_is_refused_as_a_whole() -> None:
+@pytest.mark.parametrize("load", [load, load_as_0_8_0])
+def test_a_batch_with_a_malformed_row_is_refused_as_a_whole(load: Callable[..., Failure | None]) -> None:
     cluster = restoring()
     versions_of_types = [
         ("\0c", bytes(9) + b"no number"),
@@ -234,5 +271,5 @@ def test_a_batch_with_a_malformed_row_is_refused_as_a_whole() -> None:
     ]
     row_keys = [b"", ROW + b"x", BucketIncarnation(0, 2).row_key(b"k"), BucketIncarnation(0xFFFF, 1).row_key(b"k")]
     for row in [*((ROW, record) for record in records), *((row_key, NEW) for row_key in row_keys)]:
-        assert load(cluster, (ROW, OLD), row) is not None, row
+        assert load(cluster, (BucketIncarnation(0, 1).row_key(b"good"), OLD), row) is not None, row
         assert not cluster.stores[0].records

@@ -15,6 +15,7 @@ JSON keep no larger integer.
 a walk jumps over them. No key is taken for a page, because the hash of the empty key is not 0.
 """
 
+from collections.abc import Sequence
 from struct import Struct, pack, unpack
 
 import msgspec
@@ -144,6 +145,11 @@ def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
         fronts[at::8] = column
     numbers = unpack(f">{len(names)}Q", fronts)
     return [(number >> _CUT_BITS, key[_BUCKET] + key[_REST]) for number, key in zip(numbers, stored, strict=True)]
+
+
+def row_keys_in(stored: Sequence[bytes]) -> list[bytes]:
+    """Returns the row key in each storage key. Unlike `split_storage_key`, it checks nothing."""
+    return [key[_BUCKET] + key[_REST] for key in stored]
 
 
 def keys_in(stored: list[bytes]) -> list[bytes]:

@@ -236,16 +236,6 @@ class Store(Protocol):
         Returns the positions of all others: their keys have another record, or one that is not in memory.
         """
 
-    def take(
-        self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes], in_haste: bool
-    ) -> list[int]:
-        """Puts records from another owner into the memtable, if their keys are surely absent. Returns the positions of the
-        rest.
-
-        The records need no `append`, and a crash loses them until `flush_taken` is true (T4). Either all or none are of
-        `memory` buckets. With `in_haste`, no client waits for this node, so its flushes need no pauses.
-        """
-
     def begin_ingestion(self) -> Ingestion:
         """Returns a new `Ingestion`, which stores one sender's batches of rows past the log. `writes_pages` must be true."""
 
@@ -267,16 +257,13 @@ class Store(Protocol):
         next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts the records whose keys are surely absent into the memtable, and returns the positions of the rest.
+        """Puts those records of another owner whose keys are surely absent, and returns the positions of the other records.
 
-        Unlike with `take`, the caller appends the records to the log in the same turn. None may be of a `memory` bucket.
+        The caller appends the records in the same turn. They are of no `memory` bucket.
         """
 
     def flush_taken(self) -> bool:
-        """Returns whether all records that came past the log, by `take` or an ingestion, are on the disk.
-
-        If not, they are flushed soon.
-        """
+        """Returns whether all records from `put_absent` and from ingestions are in the engine. If not, they are flushed soon."""
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
         """Removes all rows of some slots that the Merkle tree covers, unread (T4). Call it only if no drop is under way.
@@ -500,6 +487,9 @@ class Store(Protocol):
 
         Many such jobs wait for the disk side by side, and one computes at a time.
         """
+
+    def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+        """Flushes all writes so far, and then runs a job in a worker. `then` gets its result, or the error of either."""
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""

@@ -1,86 +1,98 @@
-"""An owner's part in a restore (S8): it checks and stores the records that `ringwise restore` sends.
+"""An owner's part in a restore (S8). The backup is a donor, whose rows `ringwise restore` sends in the batches of a join (T4).
 
-    pieces of a batch ─▶ a worker checks each record ─▶ memtable; as in a join, most records pass the log by (T4)
-    chunks of a large collection (restored_chunks.py) ─▶ a worker checks each row ─▶ staged pages ─▶ its head, likewise
+    pieces of a batch ─▶ a worker checks each record ─▶ the store ingests the batch (storage/bulk/)
+    the end of a task ─▶ a flush ─▶ the heads of large collections ─▶ a flush ─▶ the task's note is on the disk
 
-Only a cluster that is being restored takes such records. Nothing else writes to it, and a second run sends the same records
-again. So a record replaces the present one, and nothing is merged. The verification at the end flushes the memtable.
+A command divides the backup into *tasks* (storage/backups/tasks.py). Several commands may run, and each works on several tasks at
+once. The batches of one task for one owner form a *stream*, in which no byte may be missing.
+
+Only a cluster that is being restored takes such rows. Nothing else writes to it, and every run sends the same records. So a
+record replaces the present one, and nothing is merged.
+
+Invariant: if this node has the note of a task, its engine has all rows of that task.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Annotated, NamedTuple
+from itertools import islice
+from typing import Any, NamedTuple, TypeVar
 
-import msgspec
-from msgspec import structs
+from msgspec import msgpack
+from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.collections import head
+from ringwise.core.data import record as records
+from ringwise.core.data.collections.head import Generation, collection_in, decode_head, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, may_have_pages
+from ringwise.core.data.collections.pages import Snapshot
+from ringwise.core.data.collections.sent_pages import check_pages
+from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages, row_keys_in
+from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.validation import check_record
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, is_ordinary_state, size_of
+from ringwise.core.data.plain_records import are_simple
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, is_intact, with_checksum
+from ringwise.core.data.row_batch import RowBatch
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
+from ringwise.core.fibers import Cancelled
 from ringwise.core.hybrid_clock import STAMPS_END
+from ringwise.core.jobs.job import Job
+from ringwise.core.local.interface import Ingestion, LogFailed
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-from ringwise.core.peers.chunks import Chunk, encode_rows
-from ringwise.core.transfer.restored_chunks import Assembly, RestoredChunk, chunks_of
-from ringwise.core.transfer.tree_transfer import LOGGED_BYTES_MAX
+from ringwise.core.peers.chunks import encode_rows
+from ringwise.core.transfer.task_notes import TaskNote, TaskNotes
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
 
-BATCH_ROWS_MAX = 1_000  # a millisecond or two of the event loop
-BATCH_BYTES_MAX = MEMBER_FRAME_BYTES_MAX  # so that the largest record fits
-STAGED_BYTES_MAX = 64 * 1024 * 1024  # at once: the command waits for their flush
+T = TypeVar("T")
 
-_decoder = msgspec.msgpack.Decoder(
-    Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)] | RestoredChunk
-)
+BATCH_BYTES_MAX = MEMBER_FRAME_BYTES_MAX  # The largest record fits into such a batch.
+STREAMS_MAX = 1_024  # Each core of each machine that restores has one stream.
+IDLE_STREAM_MS = 600_000.0  # The command of a stream that is silent for so long has died.
+REPLACED_AT_ONCE = 256  # So many records take the event loop one or two milliseconds.
+COLLECTIONS_AT_ONCE = 16  # The same holds for so many large collections.
+
+_PREFIX = slice(2, 2 + BUCKET_BYTES)  # of a storage key
+_decode_batch = msgpack.Decoder(RowBatch).decode
 
 
-class _Batch(NamedTuple):
-    unlogged: list[Chunk]  # of one incarnation each (T5), without bases
-    logged: list[
-        tuple[int, bytes, bytes, bytes]
-    ]  # slot, row key, the record in the form for the memtable, and its chunk
+class CheckedBatch(NamedTuple):
+    """Has a batch whose records a node could have written."""
+
+    rows: RowBatch
     slots: set[int]
     prefixes: set[bytes]
-    stamp: int  # the greatest one
+    stamp: int  # No record has a greater one.
+    states: dict[bytes, bytes]  # By row key, it has those records that the memtable keeps in another form.
 
 
-class _Assembled(NamedTuple):
-    assembly: Assembly
-    is_complete: bool
+@dataclass
+class _Stream:
+    """Has what this node has got of one task."""
 
-
-def in_parts(row_key: bytes, record: bytes) -> Iterator[bytes] | None:
-    """The batches for a collection that owners store in pages; None for any other record. Earlier releases stored it whole."""
-    if size_of(record) <= head.INLINE_BYTES_MAX or not may_have_pages(row_key):
-        return None
-    state = head.collection_in(record := indexed_if_large(record))
-    return chunks_of(row_key, record) if state is not None and state.rows.size else None
+    ingestion: Ingestion
+    position: int = 0  # So many bytes have come.
+    pieces: bytearray = field(default_factory=bytearray)  # These begin the next batch.
+    used_ms: float = 0.0
 
 
 class RestoreReceiver(NodeProtocol):
-    """Takes one batch at a time. A batch is a list of (row key, record) in msgpack, or a `RestoredChunk`."""
+    """Stores the rows of a restore. The methods that get a `Job` wait on its fiber, and raise a Failure for the command."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self._pieces = bytearray()
-        self._checking = False
-        self._assembly: Assembly | None = None
+        self.notes = TaskNotes(self._store.compute)
+        self._streams: dict[bytes, _Stream] = {}
         self.update_condition()
 
     @property
     def backup(self) -> str:
-        """The backup that is being restored, or ""."""
+        """Returns the name of the backup that is being restored, or ""."""
         return self._topology.document.restoring if self._topology.document is not None else ""
 
     def update_condition(self) -> None:
-        """Tells operators whether the present document is that of a restore."""
+        """Tells operators whether a restore is under way. After its end, the streams and the notes are dropped."""
         if self.backup:
             self._conditions.set(
                 "restoring",
@@ -89,133 +101,233 @@ class RestoreReceiver(NodeProtocol):
                 severe=True,
             )
         else:
-            self._assembly = None
+            self._streams.clear()
+            self.notes.discard()
             self._conditions.clear("restoring")
 
-    def load(self, backup: str, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]) -> None:
-        """Takes the bytes from `offset` on of a batch of `size` bytes. After the last piece, stores all rows or none."""
-        if not offset:
-            self._pieces.clear()
-        if refusal := self._refusal(backup):
-            done(refusal)
-        elif size > BATCH_BYTES_MAX:
-            done(Refused(f"a batch has at most {BATCH_BYTES_MAX} bytes"))
-        elif offset != len(self._pieces) or offset + len(piece) > size:
-            done(Refused("this piece does not continue the batch; run only one 'ringwise restore' at a time"))
-        else:
-            self._pieces += piece
-            if len(self._pieces) < size:
-                done(None)
-                return
-            data = self._pieces
-            self._pieces = bytearray()
-            self._checking = True
-            self._store.compute(partial(_checked, data, self._assembly), partial(self._store_batch, backup, done))
+    # -- the requests of the command
 
-    def _refusal(self, backup: str) -> Failure | None:
+    def take_piece(
+        self, backup: str, stream: bytes, position: int, size: int, piece: bytes, done: Callable[[Failure | None], None]
+    ) -> None:
+        """Takes the bytes of a stream from `position` on, which belong to a batch of `size` bytes. Stores a complete batch.
+
+        After `Overloaded`, the command may send the piece again. Any other failure ends the stream.
+        """
+        self.run(partial(self._take_piece, backup, stream, position, size, piece), done)
+
+    def end_task(
+        self, backup: str, stream: bytes, position: int, note: TaskNote, done: Callable[[Failure | None], None]
+    ) -> None:
+        """Brings all rows of a stream of `position` bytes onto the disk, and then the note of its task."""
+        self.run(partial(self._end_task, backup, stream, position, note), done)
+
+    def forget_tasks(self, backup: str, done: Callable[[Failure | None], None]) -> None:
+        """Deletes all notes, so that the next run sends this node everything again."""
+
+        def forget(job: Job) -> None:
+            self.check_backup(backup)
+            self.wait_for_disk(job, self.notes.clear)
+
+        self.run(forget, done)
+
+    def _take_piece(self, backup: str, name: bytes, position: int, size: int, piece: bytes, job: Job) -> None:
+        self.check_room(backup)
+        stream = self._take_stream(name, position)
+        if not len(stream.pieces) + len(piece) <= size <= BATCH_BYTES_MAX:
+            raise Refused(f"this piece exceeds its batch, or the batch has more than {BATCH_BYTES_MAX} bytes")
+        stream.pieces += piece
+        stream.position += len(piece)
+        if len(stream.pieces) == size:
+            batch = self.checked_by_worker(job, partial(check_encoded_batch, stream.pieces))
+            stream.pieces = bytearray()
+            self.store_batch(job, backup, stream.ingestion, batch)
+        stream.used_ms = self._now.now_ms
+        self._streams[name] = stream
+
+    def _end_task(self, backup: str, name: bytes, position: int, note: TaskNote, job: Job) -> None:
+        self.check_backup(backup)
+        stream = self._take_stream(name, position)
+        if stream.pieces:
+            raise Refused("the last batch of this task is cut short")
+        flush = partial(self._store.checkpoint, bool)
+        while stream.ingestion.has_collections:
+            self.wait_for_disk(job, flush)
+            self._store_collections(job, backup, stream.ingestion)
+        self.wait_for_disk(job, flush)
+        self.check_backup(backup)
+        self.wait_for_disk(job, partial(self.notes.add, note))
+
+    def _take_stream(self, name: bytes, position: int) -> _Stream:
+        """Removes a stream from the table and returns it, so that no other request uses it. Position 0 begins a new stream."""
+        stream = self._streams.pop(name, None)
+        if not position:
+            oldest_ms = self._now.now_ms - IDLE_STREAM_MS
+            self._streams = {other: each for other, each in self._streams.items() if each.used_ms > oldest_ms}
+            if len(self._streams) >= STREAMS_MAX:
+                raise Overloaded("restore", STREAMS_MAX)
+            return _Stream(self._store.begin_ingestion())
+        if stream is None or stream.position != position:
+            raise Refused("this node lacks earlier batches; has it restarted?")
+        return stream
+
+    # -- storing
+
+    def store_batch(self, job: Job, backup: str, ingestion: Ingestion, batch: CheckedBatch) -> None:
+        """Ingests a batch. The rows that the store sets aside replace the present records of their keys."""
+        ingested = None
+        try:
+            while ingested is None:
+                self.admit(backup, batch.slots, batch.prefixes, batch.stamp)
+                prepared = self.checked_by_worker(job, ingestion.prepare(batch.rows, STAMPS_END))
+                self.check_backup(backup)
+                ingested = ingestion.commit(prepared, in_haste=True)
+        except LogFailed as error:
+            raise Refused(self._store.failure) from error
+        others = iter(ingested.others.items())
+        while rows := list(islice(others, REPLACED_AT_ONCE)):
+            for row_key, record in rows:
+                if (state := batch.states.get(row_key)) is not None:
+                    self.replace(backup, row_key, state, logged=record)
+                elif is_head(record):
+                    raise Refused("the batch is malformed: a collection has come without its pages")
+                else:
+                    self.replace(backup, row_key, record)
+            self._let_others_work(job)
+        self._store_collections(job, backup, ingestion)
+
+    def _store_collections(self, job: Job, backup: str, ingestion: Ingestion) -> None:
+        """Stores the large collections whose pages are on the disk by now."""
+        while staged := ingestion.take_collections(COLLECTIONS_AT_ONCE):
+            for row_key, state in staged.items():
+                self.replace(backup, row_key, state)
+            self._let_others_work(job)
+
+    def replace(self, backup: str, row_key: bytes, state: bytes, logged: bytes = b"") -> None:
+        """Stores a record in the place of the key's present one. The log gets `logged`, if that is given. It may wait."""
+        slot = slot_of_row(row_key)
+        while (present := self._store.find(slot, row_key)) is None:
+            self._loader.wait_for(slot, row_key)
+        self.check_backup(backup)
+        if present[CHECKSUM] != state[CHECKSUM]:
+            chunk = encode_rows([(slot, row_key, b"", logged)]) if logged else b""
+            self._journal.store(slot, row_key, present[CHECKSUM], state, chunk=chunk)
+
+    # -- conditions, each of which raises a Failure
+
+    def check_backup(self, backup: str) -> None:
+        """Raises Refused unless this backup is being restored, and the store can write."""
         if not backup or backup != self.backup:
-            return Refused("this node takes records only while 'ringwise restore' fills its new cluster")
+            raise Refused("this node takes records only while 'ringwise restore' fills its new cluster")
         if self._store.failed:
-            return Refused(self._store.failure)
-        if self._store.overloaded or self._checking:
-            return Overloaded("restore", 1)
-        return None
+            raise Refused(self._store.failure)
 
-    def _store_batch(
-        self, backup: str, done: Callable[[Failure | None], None], batch: _Batch | _Assembled | BaseException
-    ) -> None:
-        self._checking = False
-        if isinstance(batch, BaseException):
-            done(Refused(f"the batch is malformed: {batch}"))
-            return
-        if isinstance(batch, _Assembled):
-            self._take_chunk(backup, done, *batch)
-            return
-        refusal = self._refusal(backup) or self._misfit(batch.slots, batch.prefixes, batch.stamp)
-        if refusal is None:
-            self._clock.follow(batch.stamp, self._now.wall_ms)
-            for rows in batch.unlogged:
-                for at in self._store.take(rows.slots, rows.row_keys, rows.records, True):
-                    self._replace(rows.slots[at], rows.row_keys[at], rows.records[at])
-            for row in batch.logged:
-                self._replace(*row)
-        done(refusal)
+    def check_room(self, backup: str) -> None:
+        """Does what `check_backup` does, and raises Overloaded if a flush has to come before the next batch."""
+        self.check_backup(backup)
+        if self._store.overloaded or self._store.ingested_share >= 1:
+            raise Overloaded("restore", 1)
 
-    def _replace(self, slot: int, row_key: bytes, record: bytes, chunk: bytes = b"") -> None:
-        present = self._store.find(slot, row_key)
-        self._journal.store(slot, row_key, None if present is None else present[:CHECKSUM_BYTES], record, chunk=chunk)
-
-    def _take_chunk(
-        self, backup: str, done: Callable[[Failure | None], None], assembly: Assembly, is_complete: bool
-    ) -> None:
-        slot = slot_of_row(row_key := assembly.head.row_key)
-
-        def keep(trees: Sequence[Tree] | BaseException) -> None:
-            self._checking = False
-            if isinstance(trees, BaseException):
-                done(Refused(f"the pages of a collection cannot be written: {trees}"))
-                return
-            if (refusal := self._refusal(backup)) is None:
-                self._assembly = structs.replace(assembly, trees=trees)
-                if is_complete:
-                    record = self._assembly.record()
-                    self._assembly = None
-                    self._clock.follow(assembly.stamp, self._now.wall_ms)
-                    self._replace(slot, row_key, record)
-            done(refusal)
-
-        bytes_max = min(self._config.memtable_bytes, LOGGED_BYTES_MAX if is_complete else STAGED_BYTES_MAX)
-        if refusal := self._refusal(backup) or self._misfit([slot], [row_key[:BUCKET_BYTES]], assembly.stamp):
-            done(refusal)
-        elif not (self._store.writes_pages and may_have_pages(row_key)):
-            done(Refused("this bucket stores no pages, so its collections have to come whole"))
-        elif assembly.memory_bytes > bytes_max:
-            self._checking = True
-            self._store.stage(slot, row_key, assembly.trees, keep)
-        else:
-            keep(assembly.trees)
-
-    def _misfit(self, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> Failure | None:
-        is_owner = all(self._topology.stores(self._peers.me, slot) for slot in slots)
+    def admit(self, backup: str, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> None:
+        """Raises Refused unless this node is to store rows of these slots and buckets. Its clock follows their stamp."""
+        self.check_backup(backup)
+        topology = self._topology
+        is_owner = all(slot < topology.slots and topology.stores(self._peers.me, slot) for slot in slots)
         if not (is_owner and all(prefix in self._live for prefix in prefixes)):
-            return Refused("a key is of another bucket than those of the backup, or of another owner")
+            raise Refused("a key is of another bucket than those of the backup, or of another owner")
         if stamp >= STAMPS_END:
-            return Refused("the backup has a timestamp that no clock can have made")
-        return None
+            raise Refused("the backup has a timestamp that no clock can have made")
+        self._clock.follow(stamp, self._now.wall_ms)
+
+    # -- waiting
+
+    def run(self, work: Callable[[Job], None], done: Callable[[Failure | None], None]) -> None:
+        """Runs the work of a request as a job. Then it calls `done` with the Failure that the work has raised, or None."""
+
+        def work_and_answer(job: Job) -> None:
+            try:
+                work(job)
+            except Failure as failure:
+                done(failure)
+            else:
+                done(None)
+
+        self._shared.jobs.start(work_and_answer)
+
+    def checked_by_worker(self, job: Job, check: Callable[[], T]) -> T:
+        """Returns the result of a check of a client's bytes, which a worker runs. Any error of the check becomes Refused."""
+        result: T = self._wait(job, partial(self._store.compute, check), "the batch is malformed")
+        return result
+
+    def wait_for_disk(self, job: Job, request: Callable[[Callable[..., None]], object]) -> Any:
+        """Makes a request that writes to the disk, and returns what its callback gets. Any error becomes Refused."""
+        return self._wait(job, request, "this node cannot write to its disk")
+
+    def _wait(self, job: Job, request: Callable[[Callable[..., None]], object], failure: str) -> Any:
+        try:
+            return job.wait(request)
+        except Cancelled:
+            raise
+        except Exception as error:  # A client has made the bytes, so their decoders may raise anything.
+            raise Refused(f"{failure}: {error}") from error
+
+    def _let_others_work(self, job: Job) -> None:
+        """Goes on in a later turn."""
+        job.wait(partial(self._store.compute, bool))
 
 
-def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Assembled:
-    """Raises RecordDamaged, PageUnreadable and msgspec.DecodeError."""
-    batch = _decoder.decode(data)
-    if isinstance(batch, RestoredChunk):
-        return _assembled(batch, assembly)
-    by_bucket: defaultdict[bytes, Chunk] = defaultdict(lambda: Chunk([], [], [], []))
-    logged = []
-    slots = set()
-    stamp = max([check_record(record) for _, record in batch], default=0)
-    for row_key, record in batch:
-        _check_row_key(row_key)
-        slots.add(slot := slot_of_row(row_key))
-        rows = by_bucket[row_key[:BUCKET_BYTES]]
-        if record[FORM_AT] == PLAIN or ((kept := indexed_if_large(record)) is record and is_ordinary_state(record)):
-            rows.slots.append(slot)
-            rows.row_keys.append(row_key)
-            rows.records.append(record)
-        else:
-            logged.append((slot, row_key, kept, encode_rows([(slot, row_key, b"", record)])))
-    return _Batch([rows for rows in by_bucket.values() if rows.slots], logged, slots, set(by_bucket), stamp)
+def encode_batch(batch: RowBatch) -> bytes:
+    """Returns the bytes in which a command sends a batch. They have a checksum, because pages have none of their own."""
+    return with_checksum(msgpack.encode(batch))
 
 
-def _assembled(restored_chunk: RestoredChunk, assembly: Assembly | None) -> _Assembled:
-    if restored_chunk.head is not None:
-        _check_row_key(restored_chunk.head.row_key)
-        assembly = Assembly.of(restored_chunk.head)
-    if assembly is None:
-        raise RecordDamaged("this node lacks the first parts of a collection; has it restarted?")
-    assembly = assembly.with_chunk(restored_chunk)
-    return _Assembled(assembly, restored_chunk.is_last and bool(assembly.record()))
+def check_encoded_batch(data: bytes | bytearray) -> CheckedBatch:
+    """Decodes the result of `encode_batch`, and checks it. Raises RecordDamaged and msgspec.DecodeError."""
+    body = memoryview(data)[CHECKSUM_BYTES:]
+    if xxh3_64_digest(body) != data[CHECKSUM]:
+        raise RecordDamaged("its checksum does not match")
+    return check_batch(_decode_batch(body))
 
 
-def _check_row_key(row_key: bytes) -> None:
-    if len(row_key) < KEY_AT or len(row_key) != KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1]):
-        raise RecordDamaged("its row key has a wrong length")
+def check_batch(batch: RowBatch) -> CheckedBatch:
+    """Checks what a join takes on trust: the slot of each key, the content of each record, and the form of each page.
+
+    The members of a large collection are not decoded. Raises RecordDamaged and msgspec.DecodeError.
+    """
+    keys = batch.keys + [each.key for each in batch.pages]
+    row_keys = row_keys_in(keys)
+    slots = list(map(slot_of_row, row_keys))
+    if slots != [key[0] << 8 | key[1] for key in keys]:
+        raise RecordDamaged("a key is in a wrong slot")
+    for pages in batch.pages:
+        check_pages(pages)
+    states: dict[bytes, bytes] = {}
+    if are_simple(batch.records):
+        stamps = list(map(check_record, batch.records))
+    else:
+        stamps = [_check_row(row_key, record, states) for row_key, record in zip(row_keys, batch.records, strict=False)]
+    return CheckedBatch(batch, set(slots), {key[_PREFIX] for key in keys}, max(stamps, default=0), states)
+
+
+def _check_row(row_key: bytes, record: bytes, states: dict[bytes, bytes]) -> int:
+    """Checks a record or a head, and returns its greatest stamp. If the memtable needs another form, `states` gets that."""
+    if not is_head(record):
+        stamp = check_record(record)
+        if (state := indexed_if_large(record)) is not record:
+            states[row_key] = state
+        return stamp
+    if not (is_intact(record) and may_have_pages(row_key)):
+        raise RecordDamaged("the head of a collection is damaged, or is in a bucket without pages")
+    generations: list[Generation] = []
+
+    def without_pages(generation: Generation, _roots: object) -> Snapshot:
+        generations.append(generation)
+        return Snapshot()
+
+    state = decode_head(record, without_pages)
+    if not generations:
+        states[row_key] = state
+    collection = collection_in(state)
+    assert collection is not None
+    without_members = records.encode(collection.with_siblings(list(collection.others)))
+    return max(check_record(conversion.with_state(state, without_members)), versions.max_stamp(collection))

@@ -13,7 +13,7 @@ from __future__ import annotations
 import errno
 import re
 import shutil
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, suppress
 from itertools import groupby
 from operator import attrgetter, itemgetter
@@ -32,7 +32,7 @@ from ringwise.storage.backups.dates import future_warnings, recency
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BackupUnusable, UnknownFormat
-from ringwise.storage.integrity.contents import ENTRY, key_ranges, sections_in
+from ringwise.storage.integrity.contents import ENTRY, sections_in
 from ringwise.storage.integrity.verification import StoredRow, Verification, open_to_read
 
 FORMAT = 1
@@ -40,7 +40,6 @@ MANIFEST = "manifest"
 UNFINISHED = ".unfinished"
 BACKUP_NAME = re.compile(r"[0-9]{8}-[0-9]{6}\.[0-9]{3}")
 SNAPSHOT_NAME = re.compile(r".*-[0-9a-f]{12}")
-READ_ROWS = 4_096  # at once, by a restore. No event loop waits for it
 _DOWNLOAD = "save to the machine of the command, with --download"
 
 
@@ -203,7 +202,10 @@ class Snapshot:
         """All rows in ascending order. Raises StorageError at damage; if rows are missing, only at the end."""
         with closing(self.open()) as engine:
             verification = Verification(engine, live=prefixes_of(self.document))
-            yield from self._intact(verification, verification.pages())
+            for page in verification.pages():
+                if verification.damage:
+                    raise BackupUnusable(f"{self.path} is damaged: {verification.damage[0]}")
+                yield from page
         saved = self.manifest
         is_same = (verification.records, verification.root) == (saved.records, saved.root)
         if not is_same or saved.contents not in (None, verification.contents):
@@ -222,19 +224,6 @@ class Snapshot:
         """The hash of each one in these slots."""
         assert self.manifest.contents is not None
         return sections_in(self.manifest.contents, slots)
-
-    def rows_of(self, engine: Engine, sections: Mapping[bytes, int], wanted: Container[bytes]) -> Iterator[StoredRow]:
-        """As `rows`, for some of its `sections`. A large collection reads its pages from the engine when it needs them."""
-        verification = Verification(engine, reads_pages=False, rows_max=READ_ROWS)
-        yield from self._intact(verification, verification.pages(key_ranges(sections, wanted)))
-        if verification.contents != b"".join(ENTRY.pack(*each) for each in sections.items() if each[0] in wanted):
-            raise BackupUnusable(f"{self.path} is damaged: its records are not those that were saved")
-
-    def _intact(self, verification: Verification, pages: Iterable[list[StoredRow]]) -> Iterator[StoredRow]:
-        for page in pages:
-            if verification.damage:
-                raise BackupUnusable(f"{self.path} is damaged: {verification.damage[0]}")
-            yield from page
 
 
 def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:

@@ -7,11 +7,14 @@ import shutil
 import tarfile
 import time
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Literal
 
-from ringwise.storage.backups.backup import BACKUP_NAME, MANIFEST, SNAPSHOT_NAME
+from ringwise.storage.backups.backup import BACKUP_NAME, SNAPSHOT_NAME
+from ringwise.storage.backups.engine_files import is_large
+from ringwise.storage.backups.fetched_files import RemoteFile
 from ringwise.storage.backups.snapshot_files import FILE_NAME, SnapshotFile, checked
 from ringwise.storage.errors import BackupUnusable
 
@@ -40,13 +43,43 @@ def first_snapshot(head: bytes) -> str:
     return entry.name.partition("/")[2].partition("/")[0] if entry else ""
 
 
-def unpack(stream: BinaryIO, directory: Path, *, only_manifests: bool = False) -> None:
-    """Takes only the files of snapshots, also from a compressed archive. Raises BackupUnusable and OSError.
+def unpack(stream: BinaryIO, directory: Path) -> None:
+    """Puts all files of an archive into the directory. The archive may be compressed. Raises BackupUnusable and OSError."""
+    _unpack(stream, directory, "r|*", lambda _: False)
 
-    With `only_manifests`, it seeks past the other files.
+
+def unpack_small_files(
+    stream: BinaryIO, directory: Path, read: Callable[[int, int], Iterable[bytes]]
+) -> dict[Path, RemoteFile]:
+    """Puts the small files of an uncompressed archive into the directory, and seeks past those that have rows.
+
+    Returns these by their paths. `read` yields the bytes of the archive between two offsets. Raises BackupUnusable and OSError.
     """
+    skipped = _unpack(stream, directory, "r:", is_large)
+    return {
+        path: RemoteFile(entry.size, partial(read, entry.offset_data, entry.offset_data + entry.size))
+        for path, entry in skipped.items()
+    }
+
+
+def is_uncompressed(path: Path) -> bool:
+    """Returns whether the path is a regular file that begins as a plain tar archive. Raises OSError."""
+    if not path.is_file():
+        return False
     try:
-        with tarfile.open(fileobj=stream, mode="r:" if only_manifests else "r|*") as archive:
+        tarfile.open(path, "r:").close()
+    except tarfile.TarError:
+        return False
+    return True
+
+
+def _unpack(
+    stream: BinaryIO, directory: Path, mode: Literal["r|*", "r:"], skips: Callable[[str], bool]
+) -> dict[Path, tarfile.TarInfo]:
+    """Unpacks an archive, and returns the entries that it has skipped, by their paths. It takes only files of snapshots."""
+    skipped = {}
+    try:
+        with tarfile.open(fileobj=stream, mode=mode) as archive:
             for entry in archive:
                 if entry.isdir():
                     continue
@@ -56,11 +89,13 @@ def unpack(stream: BinaryIO, directory: Path, *, only_manifests: bool = False) -
                 content = archive.extractfile(entry) if entry.isfile() else None
                 if content is None or not (is_known and FILE_NAME.fullmatch(name)):
                     raise BackupUnusable(f"the archive has {entry.name!r}, which is no file of a backup")
-                if only_manifests and name != MANIFEST:
-                    continue
                 target = directory / backup / snapshot / name
                 target.parent.mkdir(parents=True, exist_ok=True)
+                if skips(name) and not entry.issparse():
+                    skipped[target] = entry
+                    continue
                 with target.open("wb") as file:
                     shutil.copyfileobj(content, file)
     except (tarfile.TarError, EOFError, zlib.error) as error:
         raise BackupUnusable(f"this is no whole archive of 'ringwise backup -' ({error})") from error
+    return skipped

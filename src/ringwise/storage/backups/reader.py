@@ -6,14 +6,16 @@ copies of a section, one is read, and stands for all. So damage is found only in
 
 from __future__ import annotations
 
-import heapq
+from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import partial, reduce
 from itertools import chain, groupby
-from operator import itemgetter
-from typing import NamedTuple, TypeAlias
+from operator import add, itemgetter, xor
+from typing import NamedTuple, TypeAlias, TypeVar, cast
+
+from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.cluster.quorum import Replicas
@@ -22,8 +24,19 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.consensus.intents import intent_in
 from ringwise.core.consistency import LOCAL
 from ringwise.core.data.collections.collection_sync import is_stub
+from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
+from ringwise.core.data.keys import (
+    BUCKET_BYTES,
+    HINTS,
+    behind_pages,
+    is_memory_row,
+    is_page,
+    key_of,
+    rows_in,
+    split_storage_key,
+    storage_key,
+)
 from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.linearizable import (
     has_linearizable_flag,
@@ -33,7 +46,10 @@ from ringwise.core.data.merging.linearizable import (
     refuses,
 )
 from ringwise.core.data.merging.versions import seen_dots
-from ringwise.core.data.record import encoded, state_of
+from ringwise.core.data.plain_records import are_simple, have_own_checksums
+from ringwise.core.data.record import ROWS_BODY_AT, is_intact, state_of
+from ringwise.core.data.row_batch import Run
+from ringwise.core.errors import RecordDamaged
 from ringwise.core.local.late_writes import LATE, written_row
 from ringwise.core.local.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.core.operations.decision import is_commit
@@ -41,15 +57,32 @@ from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.backups.backup import Backup, prefixes_of
 from ringwise.storage.backups.joined_copies import joined
-from ringwise.storage.errors import StorageError
-from ringwise.storage.integrity.contents import SECTION_BYTES, bucket_of
+from ringwise.storage.bulk.wanted_rows import RUN_ROWS
+from ringwise.storage.engine import Engine
+from ringwise.storage.errors import BackupUnusable, StorageError
+from ringwise.storage.integrity.contents import SECTION_BYTES, key_ranges
 from ringwise.storage.integrity.verification import StoredRow
 
-EVERY_SLOT = range(ALL_SLOTS)
-SLOTS_AT_ONCE = 512  # whose tables of contents are decoded
-_LATE, _PENDING = b"", b"?"  # in the place of the node that has a copy
+S = TypeVar("S", bound=Sequence[int])
 
-_Copy: TypeAlias = tuple[bytes, int, bytes, NodeId, bytes]  # storage key, slot, row key, node, record
+EVERY_SLOT = range(ALL_SLOTS)
+SLOTS_AT_ONCE = 512  # The tables of contents of so many slots are decoded at a time.
+_LATE, _PENDING = b"", b"?"  # These stand in the place of the node that has a copy.
+
+_PREFIX = slice(2, SECTION_BYTES)  # of a storage key
+_key_in = itemgetter(0)
+_record_in = itemgetter(1)
+_digests_in = itemgetter(slice(ROWS_BODY_AT))
+
+Hint: TypeAlias = tuple[NodeId, bytes, bytes]  # the node that has a row among its hints, the key, and the record
+OpenEngine: TypeAlias = Callable[[NodeId], AbstractContextManager[Engine]]
+
+
+class Section(NamedTuple):
+    """Describes the copy of a section that is read."""
+
+    hash: int
+    nodes: list[NodeId]  # All these have an equal copy.
 
 
 class Unsettled(NamedTuple):
@@ -60,32 +93,100 @@ class Unsettled(NamedTuple):
 
 
 def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Iterator[tuple[int, bytes, bytes]]:
-    """`BackupReader.records` of all slots. A large collection can be read until the iteration ends."""
+    """Yields (slot, row key, record) of each key in the buckets with these prefixes, or by default in all live buckets.
+
+    A large collection can be read until the iteration ends.
+    """
     with closing(BackupReader(backup)) as reader:
         yield from reader.records(reader.unsettled(), EVERY_SLOT, buckets)
 
 
-class BackupReader:
-    """Keeps the engines of the snapshots open. Its methods raise StorageError, PageUnreadable and OSError."""
+def sources_of(
+    backup: Backup, slots: Sequence[int], buckets: Container[bytes], avoided: Container[NodeId] = ()
+) -> dict[NodeId, dict[bytes, Section]]:
+    """Returns, by node, the sections that have to be read from its snapshot, for some buckets in ascending slots.
 
-    def __init__(self, backup: Backup) -> None:
+    An `avoided` snapshot is read only where no other one equals it.
+    """
+    ranges = _ranges_of(slots)
+    equal: defaultdict[tuple[bytes, int], list[NodeId]] = defaultdict(list)  # by section and hash
+    for node in sorted(backup.snapshots, key=avoided.__contains__):
+        for each in ranges:
+            for entry in backup.snapshots[node].sections(each).items():
+                if entry[0][_PREFIX] in buckets:
+                    equal[entry].append(node)
+    sources: dict[NodeId, dict[bytes, Section]] = {}
+    for (section, hashed), nodes in equal.items():
+        sources.setdefault(nodes[0], {})[section] = Section(hashed, nodes)
+    return sources
+
+
+def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Unsettled, bytes], bytes]) -> Unsettled:
+    """Returns the writes that wait among the hints of all snapshots.
+
+    `record_of` returns the merged record of a row key, or b"". It is called only for the decisions of transactions.
+    """
+    topology = Topology()
+    topology.install(backup.document)
+    late: list[StoredRow] = []
+    lanes: defaultdict[tuple[bytes, str], list[StoredStep]] = defaultdict(list)
+    for node, key, state in hints:
+        if key.startswith(LATE):
+            row_key = written_row(key)
+            slot = slot_of_row(row_key)
+            late.append((storage_key(slot, row_key), slot, row_key, state))
+        for lane, step in steps_in(key[len(STEPS) :], state) if key.startswith(STEPS) else ():
+            if topology.stores(node, step.slot):
+                lanes[lane, topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
+    late.sort()
+    newest = (max(steps, key=lambda step: (step.ballot, not step.changes)) for steps in lanes.values())
+    changes = [step.changes for step in newest if step.changes]
+    without_intents = Unsettled(late, _pending_rows(changes, ()))
+    commits = _commits(changes, prefixes_of(backup.document), partial(record_of, without_intents))
+    return Unsettled(late, _pending_rows(changes, commits))
+
+
+def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
+    """Returns the row keys of the decisions whose intents take effect (R17). Few backups have an intent."""
+    commits = set()
+    for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
+        decision = record_of(intent.row_key)
+        if decision and is_commit(decision):
+            commits.add(intent.row_key)
+        elif intent.placement:
+            actor, key = intent.placement  # It does not name its bucket.
+            placed = filter(None, (record_of(prefix + len(key).to_bytes(2) + key) for prefix in live))
+            if any(seen_dots(record).has_actor(actor) for record in placed):
+                commits.add(intent.row_key)
+    return commits
+
+
+class BackupReader:
+    """Reads the snapshots, and keeps their engines open. Its methods raise StorageError, PageUnreadable and OSError."""
+
+    def __init__(self, backup: Backup, open_engine: OpenEngine | None = None) -> None:
+        """`open_engine` is called when a snapshot is first needed. By default, the snapshot is opened with all its files."""
+        self._backup = backup
         self._snapshots = backup.snapshots
+        self._open_engine = open_engine or (lambda node: closing(backup.snapshots[node].open()))
         self._live = prefixes_of(backup.document)
+        self._has_caches = any(map(is_memory_row, self._live))
         self._topology = Topology()
         self._topology.install(backup.document)
+        self._engines: dict[NodeId, Engine] = {}
+        self._opened = ExitStack()
         self._damage: dict[NodeId, str] = {}
         for each in self._snapshots.values():
             if each.manifest.contents is None:
                 each.verify(lambda _: None)
-        with ExitStack() as stack:
-            self._engines = {node: stack.enter_context(closing(each.open())) for node, each in self._snapshots.items()}
-            self._opened = stack.pop_all()
 
     def close(self) -> None:
+        """Closes the engines. A later read opens them again."""
+        self._engines = {}
         self._opened.close()
 
     def take_damage(self) -> dict[NodeId, str]:
-        """What was found in each snapshot since the last call."""
+        """Returns, by node, the damage that reads have found in its snapshot since the last call."""
         damage = self._damage
         self._damage = {}
         for node, engine in self._engines.items():
@@ -95,106 +196,111 @@ class BackupReader:
         return damage
 
     def unsettled(self) -> Unsettled:
-        """Reads the hints of all snapshots."""
-        late: list[StoredRow] = []
-        lanes: defaultdict[tuple[bytes, str], list[StoredStep]] = defaultdict(list)
-        for node, key, state in self._hints():
-            if key.startswith(LATE):
-                slot = slot_of_row(row_key := written_row(key))
-                late.append((storage_key(slot, row_key), slot, row_key, encoded(state)))
-            for lane, step in steps_in(key[len(STEPS) :], state) if key.startswith(STEPS) else ():
-                if self._topology.stores(node, step.slot):
-                    lanes[lane, self._topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
-        late.sort()
-        newest = (max(steps, key=lambda step: (step.ballot, not step.changes)) for steps in lanes.values())
-        changes = [step.changes for step in newest if step.changes]
-        commits = self._commits(changes, Unsettled(late, _pending_rows(changes, ())))
-        return Unsettled(late, _pending_rows(changes, commits))
+        """Reads the hints of all snapshots, and returns the writes that wait among them."""
+        hints = (hint for node in self._snapshots for slots in _divided(EVERY_SLOT) for hint in self.hints(node, slots))
+        return unsettled_in(self._backup, hints, self.record_of)
+
+    def hints(self, node: NodeId, slots: range) -> Iterator[Hint]:
+        """Yields the rows among the hints of one snapshot, in these slots."""
+        hashes = self._snapshots[node].sections(slots)
+        sections = {each: Section(hashed, [node]) for each, hashed in hashes.items() if each.endswith(HINTS.prefix)}
+        for key, record in chain.from_iterable(self._checked_runs(node, sections) if sections else ()):
+            yield node, key_of(split_storage_key(key)[1]), record
+
+    def record_of(self, unsettled: Unsettled, row_key: bytes) -> bytes:
+        """Returns the merged record of one key, or b"" if the backup has none."""
+        slot = slot_of_row(row_key)
+        section = self.records(unsettled, range(slot, slot + 1), self._live & {row_key[:BUCKET_BYTES]})
+        found = [record for _, each, record in section if each == row_key]
+        return found[0] if found else b""
 
     def records(
         self,
         unsettled: Unsettled,
-        slots: range,
+        slots: Sequence[int],
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """(slot, row key, record) of each key in the buckets with these prefixes, by slot; by default, in all live ones.
+        """Yields the rows of `runs` one by one, as (slot, row key, record)."""
+        for key, record in chain.from_iterable(self.runs(unsettled, slots, buckets, avoided)):
+            yield *split_storage_key(key), record
 
-        An `avoided` snapshot is read only where no other one equals it.
+    def runs(
+        self,
+        unsettled: Unsettled,
+        slots: Sequence[int],
+        buckets: Container[bytes] | None = None,
+        avoided: Container[NodeId] = (),
+    ) -> Iterator[Run]:
+        """Yields ascending runs with the merged record of each key in these ascending slots, for a `BatchMaker`.
+
+        `buckets` has the prefixes of the wanted buckets; by default, all live ones are wanted. An `avoided` snapshot is read
+        only where no other one equals it.
         """
-        nodes = sorted(self._snapshots, key=avoided.__contains__)
         wanted = self._live if buckets is None else buckets
-        return chain.from_iterable(self._records(unsettled, some, wanted, nodes) for some in _divided(slots))
+        for some in _divided(slots):
+            sources = sources_of(self._backup, some, wanted, avoided)
+            copies = {node: self._checked_runs(node, sections) for node, sections in sources.items()}
+            copies[_LATE] = iter([_run_of(unsettled.late, some, wanted)])
+            copies[_PENDING] = iter([_run_of(unsettled.pending, some, wanted)])
+            for runs in _side_by_side(copies):
+                yield self._merged_run(runs, sources)
 
-    def _hints(self) -> Iterator[tuple[NodeId, bytes, bytes]]:
-        for node, snapshot in self._snapshots.items():
-            for sections in map(snapshot.sections, _divided(EVERY_SLOT)):
-                wanted = {each for each in sections if each.endswith(HINTS.prefix)}
-                for _, _, row, _, state in self._copies(node, sections, wanted):
-                    yield node, key_of(row), state
-
-    def _commits(self, changes: list[bytes], without_intents: Unsettled) -> set[bytes]:
-        """R17: the row keys of the decisions whose intents take effect. Few backups have an intent."""
-        commits = set()
-        for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
-            if any(map(is_commit, self._records_of(without_intents, [intent.row_key]))):
-                commits.add(intent.row_key)
-            elif intent.placement:
-                actor, key = intent.placement  # it does not name its bucket
-                row_keys = [prefix + len(key).to_bytes(2) + key for prefix in self._live]
-                if any(seen_dots(record).has_actor(actor) for record in self._records_of(without_intents, row_keys)):
-                    commits.add(intent.row_key)
-        return commits
-
-    def _records_of(self, unsettled: Unsettled, row_keys: Iterable[bytes]) -> Iterator[bytes]:
-        for wanted in row_keys:
-            slot = slot_of_row(wanted)
-            section = self.records(unsettled, range(slot, slot + 1), self._live & {wanted[:BUCKET_BYTES]})
-            yield from [record for _, row_key, record in section if row_key == wanted]
-
-    def _records(
-        self, unsettled: Unsettled, slots: range, buckets: Container[bytes], nodes: list[NodeId]
-    ) -> Iterator[tuple[int, bytes, bytes]]:
-        sections = {node: self._snapshots[node].sections(slots) for node in nodes}
-        equal: defaultdict[tuple[bytes, int], list[NodeId]] = defaultdict(list)  # by section and hash
-        for node in nodes:
-            for entry in sections[node].items():
-                if bucket_of(entry[0]) in buckets:
-                    equal[entry].append(node)
-        stands_for: defaultdict[NodeId, dict[bytes, list[NodeId]]] = defaultdict(dict)  # by the node that is read
-        for (section, _), group in equal.items():
-            stands_for[group[0]][section] = group
-        sources = [self._copies(node, sections[node], wanted) for node, wanted in stands_for.items()]
-        sources += (
-            _as_copies(_LATE, unsettled.late, slots, buckets),
-            _as_copies(_PENDING, unsettled.pending, slots, buckets),
-        )
-        for key, rows in groupby(heapq.merge(*sources), itemgetter(0)):
-            found = list(rows)
-            _, slot, row_key, _, record = found[0]
-            if not _needs_no_merge(found):
-                copies = {
-                    each: copy
-                    for *_, node, copy in found
-                    if node not in (_LATE, _PENDING)
-                    for each in stands_for[node][key[:SECTION_BYTES]]
-                }
-                late, changes = ([copy for *_, node, copy in found if node == source] for source in (_LATE, _PENDING))
-                record = self._merged(slot, row_key, dict(sorted(copies.items())), late, changes)
-            if record:
-                yield slot, row_key, record
-
-    def _copies(self, node: NodeId, sections: Mapping[bytes, int], wanted: Container[bytes]) -> Iterator[_Copy]:
+    def _checked_runs(self, node: NodeId, sections: Mapping[bytes, Section]) -> Iterator[Run]:
+        """Yields the stored rows of some sections of a snapshot. If rows are missing, it raises only after the last run."""
+        snapshot = self._snapshots[node]
+        slots = range(int.from_bytes(min(sections)[:2]), int.from_bytes(max(sections)[:2]) + 1)
+        missing = reduce(xor, (each.hash for each in sections.values()))
         try:
-            for key, slot, row_key, record in self._snapshots[node].rows_of(self._engines[node], sections, wanted):
-                yield key, slot, row_key, node, record
-        except StorageError as error:
-            self._damage[node] = str(error)
-            raise
+            if node not in self._engines:
+                self._engines[node] = self._opened.enter_context(self._open_engine(node))
+            for start, end in key_ranges(snapshot.sections(slots), sections):
+                for run in _runs_between(self._engines[node], start, end):
+                    missing ^= _hash_of(run)
+                    yield run
+            if missing:
+                raise RecordDamaged("its records are not those that were saved")
+        except (StorageError, RecordDamaged) as error:
+            self._damage[node] = f"{snapshot.path} is damaged: {error}"
+            raise BackupUnusable(self._damage[node]) from error
+
+    def _merged_run(self, runs: Mapping[NodeId, Run], sources: Mapping[NodeId, Mapping[bytes, Section]]) -> Run:
+        """Makes one run of those that several sources have for the same keys. Most rows are passed on as they are."""
+        rows = list(chain.from_iterable(runs.values()))
+        records = dict(rows)
+        to_merge = {key for source in (_LATE, _PENDING) for key, _ in runs.get(source, ())}
+        if len(records) < len(rows):
+            to_merge.update([key for key, record in rows if records[key] != record])
+        if self._has_caches or not are_simple(list(records.values())):
+            to_merge.update([key for key, record in records.items() if _depends_on_owners(key, record)])
+        if len(runs) == 1 and not to_merge:
+            return rows
+        found: dict[bytes, list[tuple[NodeId, bytes]]] = {key: [] for key in to_merge}
+        for source, run in runs.items() if to_merge else ():
+            for key, record in run:
+                if key in found:
+                    found[key].append((source, record))
+        for key, copies in found.items():
+            records[key] = self._merged_row(key, copies, sources)
+        return sorted(filter(_record_in, records.items()), key=_key_in)
+
+    def _merged_row(
+        self, key: bytes, found: list[tuple[NodeId, bytes]], sources: Mapping[NodeId, Mapping[bytes, Section]]
+    ) -> bytes:
+        """Returns the record for the stored rows under one storage key, each of which comes with its source."""
+        copies = {}
+        for source, stored in found:
+            if source not in (_LATE, _PENDING):
+                record = self._engines[source].pages.opened(key, stored)
+                copies.update(dict.fromkeys(sources[source][key[:SECTION_BYTES]].nodes, record))
+        late = [record for source, record in found if source == _LATE]
+        changes = [record for source, record in found if source == _PENDING]
+        return self._merged(*split_storage_key(key), dict(sorted(copies.items())), late, changes)
 
     def _merged(
         self, slot: int, row_key: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
     ) -> bytes:
+        """Merges the copies of a key with its late writes and its pending changes. Returns b"" if the key is to be left out."""
         topology = self._topology
         accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
         is_cached = is_memory_row(row_key) and not any(accepted)
@@ -207,24 +313,69 @@ class BackupReader:
         return reduce(with_change, changes, indexed_if_large(record)) if changes else record
 
 
-def _needs_no_merge(found: list[_Copy]) -> bool:
-    """Whether all are the same ordinary record, for which it does not matter which nodes have it."""
-    # hot path
-    _, _, row_key, _, first = found[0]
-    for _, _, _, node, record in found:
-        if node in (_LATE, _PENDING) or type(record) is not bytes or record != first:
-            return False
-    return not (is_memory_row(row_key) or is_linearizable(first))
+def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
+    """Yields the stored rows in a range of storage keys, and jumps over the pages of large collections. Raises ReadFailed."""
+    limit = RUN_ROWS
+    while start < end and (run := engine.scan(start, end, limit)):
+        start = max(start, run[-1][0]) + b"\0"
+        limit = min(RUN_ROWS, 2 * limit)
+        if is_page(run[-1][0]):
+            start = max(start, behind_pages(run[-1][0]))
+            limit = 1  # More pages may follow, which would be read in vain.
+        yield [row for row in run if not is_page(row[0])]
 
 
-def _divided(slots: range) -> Iterator[range]:
-    return (slots[at : at + SLOTS_AT_ONCE] for at in range(0, len(slots), SLOTS_AT_ONCE))
+def _depends_on_owners(key: bytes, stored: bytes) -> bool:
+    """Returns whether it matters which nodes have a row, even if all their copies are equal.
+
+    That holds for a key that may have been evicted (S7), for the votes in a register (V10), and for a head, whose pages are in
+    the engine of one node.
+    """
+    return is_memory_row(key[_PREFIX]) or needs_conversion(stored) or is_head(stored)
 
 
-def _as_copies(source: bytes, rows: list[StoredRow], slots: range, buckets: Container[bytes]) -> Iterator[_Copy]:
-    for key, slot, row_key, record in rows:
-        if slot in slots and row_key[:BUCKET_BYTES] in buckets:
-            yield key, slot, row_key, source, record
+def _hash_of(run: Run) -> int:
+    """Returns what stored rows add to the hashes of their sections (integrity/contents.py). Raises RecordDamaged."""
+    records = list(map(_record_in, run))
+    row_keys = list(map(_record_in, rows_in(list(map(_key_in, run)))))
+    if not (are_simple(records) and have_own_checksums(records)):
+        for row_key, record in zip(row_keys, records, strict=True):
+            if not (record and is_intact(record)):
+                raise RecordDamaged(f"the record of key {key_of(row_key)!r} fails its checksum")
+    return reduce(xor, map(xxh3_64_intdigest, map(add, row_keys, map(_digests_in, records))), 0)
+
+
+def _side_by_side(sources: Mapping[NodeId, Iterator[Run]]) -> Iterator[dict[NodeId, Run]]:
+    """Yields, for one range of keys after another, the rows that each source has there. It leaves out sources without any."""
+    heads: dict[NodeId, Run] = {source: [] for source in sources}
+    while True:
+        heads = {
+            source: run for source, left in heads.items() if (run := left or next(filter(len, sources[source]), []))
+        }
+        if not heads:
+            return
+        last_key = min(run[-1][0] for run in heads.values())
+        ends = {source: bisect_right(run, last_key, key=_key_in) for source, run in heads.items()}
+        yield {source: heads[source][:end] for source, end in ends.items() if end}
+        heads = {source: heads[source][end:] for source, end in ends.items()}
+
+
+def _divided(slots: S) -> Iterator[S]:
+    return (cast("S", slots[at : at + SLOTS_AT_ONCE]) for at in range(0, len(slots), SLOTS_AT_ONCE))
+
+
+def _ranges_of(slots: Sequence[int]) -> list[range]:
+    """Returns the fewest ranges that have these ascending slots."""
+    runs = (list(run) for _, run in groupby(enumerate(slots), lambda each: each[1] - each[0]))
+    return [range(run[0][1], run[-1][1] + 1) for run in runs]
+
+
+def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[bytes]) -> Run:
+    """Returns those of the unsettled rows that are in these slots and buckets."""
+    wanted = set(slots)
+    return [
+        (key, record) for key, slot, row_key, record in rows if slot in wanted and row_key[:BUCKET_BYTES] in buckets
+    ]
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:

@@ -45,6 +45,13 @@ def pieces_of(path: Path) -> Iterator[bytes]:
             yield piece
 
 
+def pieces_between(path: Path, start: int, end: int) -> Iterator[bytes]:
+    """Yields the bytes of a file between two offsets."""
+    with path.open("rb") as stream:
+        for offset in range(start, end, PIECE_BYTES):
+            yield os.pread(stream.fileno(), min(PIECE_BYTES, end - offset), offset)
+
+
 def piece_at(path: Path, offset: int) -> bytes:
     with path.open("rb") as stream:
         return os.pread(stream.fileno(), PIECE_BYTES, offset)

@@ -14,6 +14,7 @@ from pathlib import Path
 from struct import Struct
 from typing import NamedTuple
 
+from ringwise.storage.engines.levels import Table
 from ringwise.storage.errors import EngineDamaged
 
 BLOCK_BYTES = 32 * 1024
@@ -24,6 +25,7 @@ _NEXT_FILE_NUMBER, _DELETED_FILE, _NEW_FILE = 3, 6, 103
 _TAGS_OF_A_NUMBER = {2, 3, 4, 9, 10, 200, 203, 300}
 _COMPARATOR, _IGNORABLE_BIT = 1, 1 << 13  # This tag has a string, and so has each tag with this bit.
 _END_OF_FIELDS, _EPOCH = 1, 13  # These are tags of the fields of a new file.
+_KEY_TRAILER_BYTES = 8  # RocksDB appends a sequence number and a type to each key.
 _CASTAGNOLI, _MASK_DELTA, _U32 = 0x82F63B78, 0xA282EAD8, 0xFFFFFFFF
 
 
@@ -33,6 +35,7 @@ class _Listed(NamedTuple):
     epoch: int  # In level 0, the file with the higher epoch has the newer rows.
     number: int
     description: bytes  # These bytes follow its level and its number in the edit that adds it.
+    level: int
 
 
 def check_manifest(file: Path) -> None:
@@ -63,7 +66,7 @@ def with_oldest_in_level_1(manifest: bytes) -> bytes | None:
 
     Returns None if level 0 is empty, or if the manifest has a tag of a later RocksDB.
     """
-    tables = _level_0(manifest)
+    tables = [each for each in _listed_in(manifest) or () if each.level == 0]
     if not tables:
         return None
     oldest = min(tables)
@@ -77,9 +80,29 @@ def manifest_in(directory: Path) -> Path:
     return directory / (directory / "CURRENT").read_text().strip()
 
 
-def _level_0(manifest: bytes) -> list[_Listed] | None:
-    """Returns the SSTables of level 0, or None if a tag is unknown. RocksDB must have written the manifest to its end."""
-    tables: dict[int, _Listed] = {}
+def tables_in(manifest: bytes) -> list[Table] | None:
+    """Returns the SSTables that a manifest lists, each with its file name as its path.
+
+    Returns None if the manifest is cut short or damaged, or has a tag of another RocksDB.
+    """
+    try:
+        listed = _listed_in(manifest)
+    except (ValueError, KeyError, OverflowError, RecursionError):
+        return None
+    return None if listed is None else list(map(_table_of, listed))
+
+
+def _table_of(listed: _Listed) -> Table:
+    stream = BytesIO(listed.description)
+    size_bytes = _read_number(stream)
+    first = _read_string(stream)[:-_KEY_TRAILER_BYTES]
+    last = _read_string(stream)[:-_KEY_TRAILER_BYTES]
+    return Table(first, last, f"{listed.number:06}.sst", listed.level, size_bytes)
+
+
+def _listed_in(manifest: bytes) -> list[_Listed] | None:
+    """Returns all SSTables, or None if a tag is unknown. RocksDB must have written the manifest to its end."""
+    tables: dict[tuple[int, int], _Listed] = {}
     fields = b"".join(_parts(manifest))
     stream = BytesIO(fields)
     while stream.tell() < len(fields):
@@ -89,13 +112,11 @@ def _level_0(manifest: bytes) -> list[_Listed] | None:
             number = _read_number(stream)
             start = stream.tell()
             epoch = _read_description(stream)
-            if level == 0:
-                tables[number] = _Listed(epoch, number, fields[start : stream.tell()])
+            tables[level, number] = _Listed(epoch, number, fields[start : stream.tell()], level)
         elif tag == _DELETED_FILE:
             level = _read_number(stream)
             number = _read_number(stream)
-            if level == 0:
-                del tables[number]
+            del tables[level, number]
         elif tag in _TAGS_OF_A_NUMBER:
             _read_number(stream)
         elif tag == _COMPARATOR or tag & _IGNORABLE_BIT:

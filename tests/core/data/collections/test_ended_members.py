@@ -26,7 +26,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, lists, sets, sorted_sets, strings
 from ringwise.core.operations.late import with_late
-from ringwise.core.transfer.restored_chunks import chunks_of
+from ringwise.core.transfer.older_restores import chunks_of
 from ringwise.sim.small_trees import small_trees
 
 TYPES = [

@@ -13,7 +13,17 @@ from msgspec import Struct
 
 from ringwise.core.data.collections.head import Generation, encode_head, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.collections.pages import NUMBER_BYTES, Branch, Child, Leaf, Page, Snapshot, encode_page, hash_of
+from ringwise.core.data.collections.pages import (
+    NUMBER_BYTES,
+    Branch,
+    Child,
+    Leaf,
+    Page,
+    Snapshot,
+    decode_page,
+    encode_page,
+    hash_of,
+)
 
 
 class Pages(Struct, array_like=True, gc=False):
@@ -22,6 +32,12 @@ class Pages(Struct, array_like=True, gc=False):
     key: bytes  # The head has this storage key.
     first: int  # The first of these pages has this number.
     contents: list[bytes]
+
+
+def check_pages(pages: Pages) -> None:
+    """Raises msgspec.DecodeError unless each content has the form of a page."""
+    for content in pages.contents:
+        decode_page(content)
 
 
 def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Generator[Pages, None, bytes]:

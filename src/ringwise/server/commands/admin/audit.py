@@ -52,8 +52,10 @@ def without_secrets(line: Request) -> Request:
                 *(each for each in line[3:4] if each.upper() == b"PRUNE"),
                 *map(redacted, names),
             ]
-        case [b"ACL", b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END" | b"LOAD"]:
-            return [*line[: 2 + (line[1].upper() != b"LOAD")], b"(redacted)"]
+        case [b"ACL", b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END"]:
+            return [*line[:3], b"(redacted)"]
+        case [b"RW.RESTORE", b"ROWS" | b"LOAD"]:
+            return [*line[:2], b"(redacted)"]
     return line
 
 

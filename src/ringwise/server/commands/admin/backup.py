@@ -12,6 +12,7 @@ from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_res
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
 from ringwise.core.fibers import wait
+from ringwise.core.transfer.task_notes import TaskNote, decode_note
 from ringwise.server.access.rules import Account
 from ringwise.server.access.users_file import checked_name
 from ringwise.server.errors import SYNTAX, CommandError
@@ -82,10 +83,22 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
             if normalized(saved.key_events) != saved.key_events:
                 raise Refused("the setting of key events has unknown letters, so it is not that of a backup")
             change = partial(begin_restore, backup=name, saved=saved, members_expected=node.config.members_expected)
-        case b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
+        case b"NOTES" | b"ROWS" | b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
+        case b"NOTES", []:
+            node.restore.check_backup(name)
+            return node.restore.notes.encode()
+        case b"ROWS", [stream, position, size, piece]:
+            wait(partial(node.restore.take_piece, name, stream, integer_of(position), integer_of(size), piece))
+            return DONE
+        case b"COMMIT", [stream, position, note]:
+            wait(partial(node.restore.end_task, name, stream, integer_of(position), _note_in(note)))
+            return DONE
+        case b"FORGET", []:
+            wait(partial(node.restore.forget_tasks, name))
+            return DONE
         case b"LOAD", [offset, size, piece]:
-            wait(partial(node.restore.load, name, integer_of(offset), integer_of(size), piece))
+            wait(partial(node.older_restore.load, name, integer_of(offset), integer_of(size), piece))
             return DONE
         case b"VERIFY", []:
             return _jobs(call).verify(document).id
@@ -98,6 +111,13 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
         case _:
             raise CommandError(SYNTAX)
     return _for_command_line(wait(partial(node.change_buckets, change)))
+
+
+def _note_in(packed: bytes) -> TaskNote:
+    try:
+        return decode_note(packed)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise Refused("this is not the note of a task; use 'ringwise restore'") from error
 
 
 def _users_in(packed: bytes) -> list[User]:

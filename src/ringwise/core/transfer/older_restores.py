@@ -1,29 +1,32 @@
-"""A restore sends a large collection in chunks, which an owner checks and puts together (S8).
+"""Takes the batches of `RW.RESTORE LOAD`, which the commands of 0.8.0 and earlier send (S8, T6). This file can go with them.
+
+Such a batch is a list of (row key, record), which goes on as any batch of rows (restore.py), or a chunk of a large collection:
 
     the head | the entries of each tree, ascending: rows, removed fields, the derived tree | the same for further types
 
 The two last trees follow from the rows, but to derive them would touch their pages in no order. So they are sent, and the owner
 compares their hash with that of the entries that its rows demand.
 
-Invariant: the owner trusts nothing. It ends with the state that it would make of the whole record, or with RecordDamaged.
+Invariant: the owner ends with the state that it would make of the whole record, or with RecordDamaged.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from functools import reduce
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial, reduce
 from itertools import chain, repeat
 from operator import lt, xor
-from typing import Self, cast
+from typing import Annotated, Self, cast
 
-from msgspec import Struct, msgpack, structs
+from msgspec import Meta, Struct, msgpack, structs
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
+from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.derived import DERIVATIONS
-from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.collections.head import collection_in, is_inline
 from ringwise.core.data.collections.indexed_collection import (
     IN_ORDER,
     TREES,
@@ -38,12 +41,20 @@ from ringwise.core.data.collections.pages import Leaf, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows
 from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, may_have_pages, storage_key
 from ringwise.core.data.merging import conversion
 from ringwise.core.data.merging.validation import check_record, check_versions, fits_collection
 from ringwise.core.data.record import CHECKSUM, ROW_TYPES, Dot, Record, is_row, pack
+from ringwise.core.data.row_batch import RowBatch
 from ringwise.core.data.types.or_map import SORTED
-from ringwise.core.errors import RecordDamaged
+from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
+from ringwise.core.jobs.job import Job
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.transfer.restore import BATCH_BYTES_MAX, CheckedBatch, RestoreReceiver, check_batch
+from ringwise.core.transfer.tree_transfer import LOGGED_BYTES_MAX
 
+BATCH_ROWS_MAX = 1_000
+STAGED_BYTES_MAX = 64 * 1024 * 1024  # at once: the command waits for their flush
 CHUNK_BYTES = 512 * 1024  # of keys and values, beside the last page
 
 _decode_row = msgpack.Decoder(Row).decode
@@ -61,6 +72,98 @@ class RestoredChunk(Struct, frozen=True):
     head: _Head | None  # in the first one
     runs: list[tuple[int, list[bytes], list[bytes]]]  # a tree, and its next keys and values
     is_last: bool
+
+
+_decode_batch = msgpack.Decoder(
+    Annotated[list[tuple[bytes, bytes]], Meta(max_length=BATCH_ROWS_MAX)] | RestoredChunk
+).decode
+
+
+class OlderRestoreReceiver(NodeProtocol):
+    """Takes one batch of `RW.RESTORE LOAD` at a time."""
+
+    def __init__(self, shared: SharedState, receiver: RestoreReceiver) -> None:
+        super().__init__(shared)
+        self._receiver = receiver
+        self._pieces = bytearray()
+        self._is_storing = False
+        self._assembly: Assembly | None = None
+
+    def load(self, backup: str, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]) -> None:
+        """Takes the bytes from `offset` on of a batch of `size` bytes. After the last piece, it stores the batch."""
+        self._receiver.run(partial(self._load, backup, offset, size, piece), done)
+
+    def _load(self, backup: str, offset: int, size: int, piece: bytes, job: Job) -> None:
+        if not offset:
+            self._pieces.clear()
+        self._receiver.check_room(backup)
+        if self._is_storing:
+            raise Overloaded("restore", 1)
+        if size > BATCH_BYTES_MAX:
+            raise Refused(f"a batch has at most {BATCH_BYTES_MAX} bytes")
+        if offset != len(self._pieces) or offset + len(piece) > size:
+            raise Refused("this piece does not continue the batch; run only one 'ringwise restore' at a time")
+        self._pieces += piece
+        if len(self._pieces) < size:
+            return
+        data = self._pieces
+        self._pieces = bytearray()
+        self._is_storing = True
+        try:
+            batch = self._receiver.checked_by_worker(job, partial(checked, data, self._assembly))
+            if isinstance(batch, CheckedBatch):
+                self._receiver.store_batch(job, backup, self._store.begin_ingestion(), batch)
+            else:
+                self._take_chunk(job, backup, *batch)
+        finally:
+            self._is_storing = False
+
+    def _take_chunk(self, job: Job, backup: str, assembly: Assembly, is_complete: bool) -> None:
+        """Keeps the collection for its next chunk, with its pages on the disk if they are many. Stores a complete one."""
+        row_key = assembly.head.row_key
+        slot = slot_of_row(row_key)
+        self._receiver.admit(backup, [slot], [row_key[:BUCKET_BYTES]], assembly.stamp)
+        if not may_have_pages(row_key):
+            raise Refused("this bucket stores no pages, so its collections have to come whole")
+        bytes_max = min(self._config.memtable_bytes, LOGGED_BYTES_MAX if is_complete else STAGED_BYTES_MAX)
+        if assembly.memory_bytes > bytes_max:
+            trees = self._receiver.wait_for_disk(job, partial(self._store.stage, slot, row_key, assembly.trees))
+            assembly = structs.replace(assembly, trees=trees)
+        self._assembly = None if is_complete else assembly
+        if is_complete:
+            self._receiver.replace(backup, row_key, assembly.record())
+
+
+def checked(data: bytearray, assembly: Assembly | None = None) -> CheckedBatch | tuple[Assembly, bool]:
+    """Returns the checked rows of a batch. For a chunk, it returns the collection so far, and whether that is complete.
+
+    Raises RecordDamaged, PageUnreadable and msgspec.DecodeError.
+    """
+    batch = _decode_batch(data)
+    if not isinstance(batch, RestoredChunk):
+        rows = {storage_key(_slot_of(row_key), row_key): record for row_key, record in batch}
+        keys = sorted(rows)
+        return check_batch(RowBatch(keys, [rows[key] for key in keys]))
+    if batch.head is not None:
+        _slot_of(batch.head.row_key)
+        assembly = Assembly.of(batch.head)
+    if assembly is None:
+        raise RecordDamaged("this node lacks the first chunks of a collection; has it restarted?")
+    assembly = assembly.with_chunk(batch)
+    return assembly, batch.is_last and bool(assembly.record())
+
+
+def _slot_of(row_key: bytes) -> int:
+    """Returns the slot of a row key that a client has sent. Raises RecordDamaged if the row key is malformed."""
+    if len(row_key) < KEY_AT or len(row_key) != KEY_AT + int.from_bytes(row_key[BUCKET_BYTES:KEY_AT]):
+        raise RecordDamaged("its row key has a wrong length")
+    return slot_of_row(row_key)
+
+
+def needs_chunks(row_key: bytes, record: bytes) -> bool:
+    """Returns whether the record is a collection that its owners store in pages."""
+    state = collection_in(record)
+    return state is not None and state.rows.size > 0 and not is_inline(state) and may_have_pages(row_key)
 
 
 def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:

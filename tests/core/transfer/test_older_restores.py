@@ -4,11 +4,11 @@ import pytest
 from tests.core.tombstones.deletions import ROW
 from tests.core.transfer.restoring import assembled
 
-from ringwise.core.data.collections.indexed_collection import index_state, with_trees
+from ringwise.core.data.collections.indexed_collection import index_state, indexed_if_large, with_trees
 from ringwise.core.data.record import Record, Sibling, encoded
 from ringwise.core.data.types.or_map import SORTED, entry_of, score_bytes
 from ringwise.core.errors import RecordDamaged
-from ringwise.core.transfer import restore, restored_chunks
+from ringwise.core.transfer import older_restores
 from ringwise.sim.small_trees import small_trees
 
 ACTOR = bytes(16)
@@ -16,7 +16,7 @@ ACTOR = bytes(16)
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch):
-    monkeypatch.setattr(restored_chunks, "CHUNK_BYTES", 300)
+    monkeypatch.setattr(older_restores, "CHUNK_BYTES", 300)
     with small_trees(20):
         yield
 
@@ -30,14 +30,14 @@ def board(seen=30, first_score=1.0):
 
 
 def test_the_whole_record_of_an_earlier_release_goes_in_parts():
-    chunks = list(restore.in_parts(ROW, encoded(board())))
+    chunks = list(older_restores.chunks_of(ROW, indexed_if_large(encoded(board()))))
     state = assembled(chunks)
     assert len(chunks) > 5 and (state.state(), state.progress) == (board().state(), board().progress)
     assert list(state.in_order()) == list(board().in_order())
 
 
 def test_no_part_may_be_missing_or_come_twice():
-    chunks = list(restore.in_parts(ROW, board()))
+    chunks = list(older_restores.chunks_of(ROW, board()))
     for at in range(len(chunks)):
         with pytest.raises(RecordDamaged):
             assembled(chunks[:at] + chunks[at + 1 :])
@@ -59,4 +59,4 @@ def test_trees_that_no_node_would_have_are_refused():
         (with_trees(state, [rows.with_entries({key: b"\x90"}), removed, index]), "canonical"),
     ):
         with pytest.raises(RecordDamaged, match=reason):
-            assembled(restore.in_parts(ROW, wrong))
+            assembled(older_restores.chunks_of(ROW, wrong))

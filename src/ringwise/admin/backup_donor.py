@@ -1,0 +1,178 @@
+"""Reads the tasks of a restore from a backup whose files may be elsewhere (S8).
+
+    a task ─▶ its sections (reader.py) ─▶ their files (engine_files.py) ─▶ fetched (fetched_files.py) ─▶ batches (tasks.py)
+
+These modules are in storage/backups/. Only the last step may run in another process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core.cluster.document import NodeId
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS
+from ringwise.core.data.row_batch import Run
+from ringwise.storage.backups.backup import Backup
+from ringwise.storage.backups.engine_files import EngineFiles
+from ringwise.storage.backups.fetched_files import FetchedFiles, RemoteFile
+from ringwise.storage.backups.reader import BackupReader, Hint, Unsettled, sources_of, unsettled_in
+from ringwise.storage.backups.tasks import Batch, Task, TaskRead, tasks_of
+from ringwise.storage.errors import BackupUnusable, StorageError
+
+FETCHED_AT_ONCE = 4  # A task fetches so many of its files side by side.
+
+Paths: TypeAlias = Mapping[NodeId, Collection[Path]]  # It has the files that are needed of each snapshot.
+
+
+class Attempt(NamedTuple):
+    """Is one attempt to read a task, whose files are on this machine."""
+
+    task: Task
+    avoided: frozenset[NodeId]  # Earlier attempts have found damage in these snapshots.
+    paths: Paths
+
+
+class DamageFound(NamedTuple):
+    """Ends the batches of an attempt in the place of a `TaskRead`."""
+
+    texts: dict[NodeId, str]
+
+
+Item: TypeAlias = Batch | TaskRead | DamageFound
+Read: TypeAlias = Callable[[Attempt], Iterable[Item]]
+
+
+@dataclass(frozen=True)
+class AttemptReader:
+    """Turns attempts into batches. It can be sent to another process."""
+
+    backup: Backup
+    files: Mapping[NodeId, EngineFiles]
+    unsettled: Unsettled
+    make_batches: Callable[[Iterator[Run]], Iterator[Batch | TaskRead]]
+
+    def __call__(self, attempt: Attempt) -> Iterator[Item]:
+        """Yields the batches of an attempt. Raises OSError, and BackupUnusable for damage that belongs to no snapshot."""
+        task, avoided, paths = attempt
+        with closing(_reader_of(self.backup, self.files, paths)) as reader:
+            try:
+                yield from self.make_batches(reader.runs(self.unsettled, task.slots, task.buckets, avoided))
+            except (StorageError, PageUnreadable) as error:
+                if not (damage := reader.take_damage()):
+                    raise BackupUnusable(str(error)) from error
+                yield DamageFound(damage)
+
+
+class BackupDonor:
+    """Has a backup and its files. Its methods raise StorageError, PageUnreadable, OSError, and StoreError for S3."""
+
+    def __init__(self, backup: Backup, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
+        """`remote` has the files that are not on this machine. It keeps about `room_bytes` of them at most."""
+        self.backup = backup
+        sizes = {path: each.size for path, each in remote.items()}
+        self.files = {node: EngineFiles(snapshot.path, sizes) for node, snapshot in backup.snapshots.items()}
+        self._fetched = FetchedFiles(remote, room_bytes)
+        self._has_remote_files = bool(remote)
+
+    def verify(self, node: NodeId, show: Callable[[int], None]) -> None:
+        """Reads a whole snapshot, which gives its manifest a table of contents. `show` gets each slot."""
+        with self._present({node: self.files[node].paths}):
+            self.backup.snapshots[node].verify(show)
+
+    def tasks(self) -> list[Task]:
+        files = self.files.values()
+        return tasks_of(self.backup, sum(each.lsm_bytes for each in files), sum(each.btree_bytes for each in files))
+
+    def unsettled(self) -> Unsettled:
+        """Reads the hints of all snapshots, and returns the writes that wait among them."""
+        hints = (hint for node in self.backup.snapshots for hint in self._hints_of(node))
+        return unsettled_in(self.backup, hints, self._record_of)
+
+    def expect(self, tasks: Sequence[Task]) -> None:
+        """Announces the tasks that `batches` will get, each with its position in this list."""
+        for number, task in enumerate(tasks if self._has_remote_files else ()):
+            self._fetched.expect(number, _all_of(self._paths_for(task.slots, task.buckets)))
+
+    def batches(self, number: int, task: Task, read: Read) -> Generator[Item]:
+        """Yields the batches of a task, and then its `TaskRead`. `read` is an `AttemptReader`, here or in another process.
+
+        After a `DamageFound`, the batches begin again, with the equal copies of other snapshots. That does no harm, because a
+        record replaces the one that an owner has. If there are no such copies, it raises BackupUnusable.
+        """
+        avoided: frozenset[NodeId] = frozenset()
+        while True:
+            paths = self._paths_for(task.slots, task.buckets, avoided)
+            with self._fetched.held(_all_of(paths), number):
+                damage = self._fetch(paths)
+                for item in () if damage else read(Attempt(task, avoided, paths)):
+                    if isinstance(item, DamageFound):
+                        damage = item.texts
+                    else:
+                        yield item
+            if not damage:
+                return
+            if damage.keys() <= avoided:
+                raise BackupUnusable(". ".join(damage.values()))
+            avoided = avoided.union(damage)
+            yield DamageFound(damage)
+
+    def _paths_for(self, slots: Sequence[int], buckets: Collection[bytes], avoided: Collection[NodeId] = ()) -> Paths:
+        sources = sources_of(self.backup, slots, buckets, avoided)
+        return {node: self.files[node].needed_for(sections) for node, sections in sources.items()}
+
+    def _hints_of(self, node: NodeId) -> Iterator[Hint]:
+        """Yields the hints of one snapshot. It reads neighbouring slots together if they need the same files."""
+        sections = [
+            each for each in self.backup.snapshots[node].sections(range(ALL_SLOTS)) if each.endswith(HINTS.prefix)
+        ]
+        groups = groupby(sections, lambda section: self.files[node].needed_for([section]))
+        reads = [(paths, [int.from_bytes(each[:2]) for each in group]) for paths, group in groups]
+        for number, (paths, _) in enumerate(reads):
+            self._fetched.expect(number, paths)
+        for number, (paths, slots) in enumerate(reads):
+            with (
+                self._present({node: paths}, number),
+                closing(_reader_of(self.backup, self.files, {node: paths})) as reader,
+            ):
+                yield from reader.hints(node, range(slots[0], slots[-1] + 1))
+
+    def _record_of(self, unsettled: Unsettled, row_key: bytes) -> bytes:
+        paths = self._paths_for([slot_of_row(row_key)], [row_key[:BUCKET_BYTES]])
+        with self._present(paths), closing(_reader_of(self.backup, self.files, paths)) as reader:
+            return reader.record_of(unsettled, row_key)
+
+    @contextmanager
+    def _present(self, paths: Paths, number: int | None = None) -> Iterator[None]:
+        """Has these files on this machine during the block."""
+        with self._fetched.held(_all_of(paths), number):
+            if damage := self._fetch(paths):
+                raise BackupUnusable(". ".join(damage.values()))
+            yield
+
+    def _fetch(self, paths: Paths) -> dict[NodeId, str]:
+        """Fetches files that are held. Returns, by node, why a file of its snapshot is unusable."""
+        with ThreadPoolExecutor(FETCHED_AT_ONCE) as pool:
+            fetches = [(node, pool.submit(self._fetched.fetch, path)) for node in paths for path in paths[node]]
+        damage = {}
+        for node, fetch in fetches:
+            try:
+                fetch.result()
+            except BackupUnusable as error:
+                damage[node] = str(error)
+        return damage
+
+
+def _reader_of(backup: Backup, files: Mapping[NodeId, EngineFiles], paths: Paths) -> BackupReader:
+    return BackupReader(backup, lambda node: files[node].opened(paths[node]))
+
+
+def _all_of(paths: Paths) -> list[Path]:
+    return [path for of_node in paths.values() for path in of_node]

@@ -1,0 +1,96 @@
+"""Keeps the large files of an archive, or of a backup in S3, on this machine only while a restore needs them (S8).
+
+A file is fetched for the first task that reads it, and deleted after the last one. If the files in between exceed the room, those
+that are needed latest are deleted, and fetched again later. One task always gets its files, even if they exceed the room.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from math import inf
+from pathlib import Path
+from threading import Condition, Lock
+from typing import NamedTuple
+
+
+class RemoteFile(NamedTuple):
+    """Describes a file that is not on this machine."""
+
+    size: int
+    pieces: Callable[
+        [], Iterable[bytes]
+    ]  # It yields the content. It raises BackupUnusable for a damaged or missing file.
+
+
+class FetchedFiles:
+    """Fetches remote files to their paths, and deletes them again. It ignores all other paths. Any thread may use it."""
+
+    def __init__(self, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
+        self._remote = remote
+        self._room_bytes = room_bytes
+        self._changed = Condition()
+        self._uses: defaultdict[Path, list[int]] = defaultdict(list)  # These tasks will still need each file.
+        self._holders: Counter[Path] = Counter()
+        self._kept: dict[Path, Lock] = {}  # These files take room. The thread that fetches one has its lock.
+
+    def expect(self, task: int, paths: Iterable[Path]) -> None:
+        """Notes that a task will need these files. Tasks are numbered, and announced, in the order in which they begin."""
+        with self._changed:
+            for path in filter(self._remote.__contains__, paths):
+                self._uses[path].append(task)
+
+    @contextmanager
+    def held(self, paths: Iterable[Path], task: int | None = None) -> Iterator[None]:
+        """Keeps these files during the block, once they are fetched. It may first wait until other tasks leave room.
+
+        `task` is the number under which `expect` has announced this use.
+        """
+        wanted = set(filter(self._remote.__contains__, paths))
+        with self._changed:
+            while not self._make_room(wanted) and self._holders:
+                self._changed.wait()
+            self._holders.update(wanted)
+            for path in wanted:
+                self._kept.setdefault(path, Lock())
+                if task in self._uses[path]:
+                    self._uses[path].remove(task)
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._holders -= Counter(wanted)
+                for path in wanted:
+                    if not (self._holders[path] or self._uses[path]):
+                        self._delete(path)
+                self._changed.notify_all()
+
+    def fetch(self, path: Path) -> None:
+        """Fetches a file that the caller holds, unless it is here already. Raises OSError, and what its source raises."""
+        if path not in self._remote:
+            return
+        with self._kept[path]:
+            if path.exists():
+                return
+            try:
+                path.parent.mkdir(exist_ok=True)
+                with path.open("wb") as stream:
+                    stream.writelines(self._remote[path].pieces())
+            except BaseException:
+                path.unlink(missing_ok=True)
+                raise
+
+    def _make_room(self, wanted: Collection[Path]) -> bool:
+        """Deletes files that no task holds, until the wanted ones fit. Returns whether they do."""
+        excess_bytes = sum(self._remote[path].size for path in {*self._kept, *wanted}) - self._room_bytes
+        spare = [path for path in self._kept if not self._holders[path] and path not in wanted]
+        spare.sort(key=lambda path: min(self._uses[path], default=inf))
+        while excess_bytes > 0 and spare:
+            excess_bytes -= self._remote[spare[-1]].size
+            self._delete(spare.pop())
+        return excess_bytes <= 0 or all(map(self._holders.__getitem__, wanted))
+
+    def _delete(self, path: Path) -> None:
+        path.unlink(missing_ok=True)
+        del self._kept[path]
