@@ -61,10 +61,14 @@ _REPLACE = frozenset((b"set", b"setex", b"psetex", b"del", b"unlink"))
 
 
 class _Member:
-    """A step, as one of a batch."""
+    """Is one script, MULTI or command that runs across groups of keys. Several members may form a batch, which commits as one
+    transaction.
+    """
 
     def __init__(self, view: PlanView, step: Lines) -> None:
-        """It may pause."""
+        """Works out from the command lines which keys the step names, which it writes, and which it makes linearizable. With
+        many lines, it pauses for other clients.
+        """
         # hot path
         self.view = view
         self.step = step
@@ -92,7 +96,11 @@ class _Member:
         self.task.lines = step.lines if step.copies else []
 
     def _add_wide(self, line: Request) -> None:
-        """Takes a script, or a command on several groups. A large copy names no written key, and lets other steps pass."""
+        """Adds the keys of a script, or of a command on several groups, to those that the step names, reads first and writes.
+
+        A script is expected to write the keys that it wrote in earlier calls. A large copy names no written key, so that
+        other steps can pass it.
+        """
         command, line = self.view.call.table.innermost(line)
         if command is None:
             return
@@ -110,7 +118,12 @@ class _Member:
 
     @property
     def likeness(self) -> Hashable | None:
-        """Steps of one turn with the same value commit together. It has none if it is likely to wait for another step."""
+        """Returns a value by which steps of one turn are batched: those with equal values, which means the same bucket and
+        script, commit together.
+
+        Returns None for a step that must not be batched in this way: it has several scripts, names no key, may publish, or is
+        likely to wait for another step.
+        """
         bucket = self.view.bucket
         if len(self.scripts) > 1 or not self.named or self.may_publish:
             return None
@@ -125,7 +138,11 @@ class _Member:
         return any(self.view.node.scripts.has_published(line[1]) for line in self.scripts[:LINES_SEEN_MAX])
 
     def note_own_writes(self, attempt: Attempt) -> None:
-        """R18: it shares no batch, so these records have no change of another client."""
+        """Tells the client's tracker the checksums of the records that its SETs and DELs have left, so that a client with
+        NOLOOP gets no invalidation for them (R18).
+
+        Such a step shares no batch, so these records contain no change of another client.
+        """
         if (tracker := self.view.call.client.tracker) is not None:
             for line, _, keys, _ in self.lines[-OWN_WRITES_MAX:]:
                 if len(keys) == 1 and line[0].lower() in _REPLACE:
@@ -136,7 +153,11 @@ class _Member:
 
 
 def run_across(view: PlanView, step: Lines) -> Result:
-    """For `run_step` (steps.py)."""
+    """Runs a step whose keys may be in several groups as a two-phase commit, waits until it is committed, and returns its
+    result. Raises a Failure if it cannot commit.
+
+    The step may share its transaction with steps of other clients. If such a batch is refused, the step runs again.
+    """
     call = view.call
     bucket = view.bucket
     batches = view.node.transactions.batches
@@ -166,7 +187,9 @@ def run_across(view: PlanView, step: Lines) -> Result:
 
 
 class _Transaction:
-    """Of the steps of a batch, one after another."""
+    """Runs the steps of one batch, one after another, as a single transaction across groups. It makes new attempts until one
+    commits.
+    """
 
     def __init__(self, batch: StepBatch) -> None:
         self._batch = batch
@@ -177,15 +200,15 @@ class _Transaction:
         self._lessons = Lessons(LockSet(), needs_checksums=first.skips_own)
         self._plan_members()
         self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
-        self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: it has still to scan
-        self._mirrors: dict[bytes, bytes] = {}  # of large collections, by key (V4)
+        self._listings: dict[bytes, Listing | None] = {}  # by pattern; None until the scan is done
+        self._mirrors: dict[bytes, bytes] = {}  # copies of large collections of other nodes, by key (V4)
         self._timed_runs = 0
         self._writes_on_copies = True
 
     def _plan_members(self) -> None:
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
         self._mutexes = StepMutexes(self._view, map(self._view.bucket.group_of, islice(named, AT_ONCE)))
-        self._written: dict[bytes, None] = {}  # as far as that is known
+        self._written: dict[bytes, None] = {}  # the keys that the batch is known to write
         self._to_copy: list[bytes] = []
         for each in self._members:
             self._written |= each.written
@@ -194,9 +217,11 @@ class _Transaction:
             self._lessons.keys_to_flag |= each.keys_to_flag
 
     def run(self) -> None:
-        """Sets the result of each member, or None if it has to run alone."""
+        """Runs and commits the batch, publishes its messages, and hands each member its outcome: a result or a Failure. If a
+        batch of several members is refused, each gets None, and has to run again.
+        """
         published: list[Request] = []
-        outcomes: Iterable[Result | Failure | None] = repeat(UnknownOutcome(2, 1, WHOLE_OR_NOT))  # after a mistake
+        outcomes: Iterable[Result | Failure | None] = repeat(UnknownOutcome(2, 1, WHOLE_OR_NOT))  # in case of a bug
         try:
             outcomes = results = self._try_until_committed()
             for member, result in zip(self._members, results, strict=True):
@@ -221,7 +246,9 @@ class _Transaction:
         return sorted({*map(self._view.bucket.group_of, nsmallest(AT_ONCE, self._written))})
 
     def _contended_groups(self) -> dict[bytes, bool]:
-        """Returns those among the named groups, each with whether it will be written."""
+        """Returns the groups that the members name and that have had conflicts lately, each with whether the batch will write
+        it.
+        """
         bucket = self._view.bucket
         named = (islice(each.named, LINES_SEEN_MAX) for each in self._members)
         groups = self._node.transactions.contended.among(bucket, map(bucket.group_of, chain.from_iterable(named)))
@@ -251,7 +278,11 @@ class _Transaction:
                 wait(partial(node.after, PAUSE_MS * (1 + node.rng.random()) / 2))
 
     def _may_pass(self, failure: Failure, failed_before: int) -> bool:
-        """No step of a batch waits long for the keys of another. A majority gets a request timeout to come back."""
+        """Returns whether another attempt should follow this failure. `failed_before` counts the earlier failed attempts.
+
+        Conflicts are tried again, but a batch of several steps gives up soon, so that no step waits long for the keys of
+        another. A missing majority gets a request timeout to come back.
+        """
         if self._batch.is_loose and not isinstance(failure, Rerun):
             return False
         if len(self._members) > 1 and failed_before >= ATTEMPTS_AT_ONCE:
@@ -299,7 +330,12 @@ class _Transaction:
         return used, results
 
     def _wait_for_turn(self, attempt: Attempt) -> None:
-        """Further steps may join the batch meanwhile, unless it has mutexes. A script that lists keys may come first."""
+        """Waits until the attempt may run: it gives way to a script that is listing keys, and locks the groups that are known
+        to be contended. Then it closes the batch.
+
+        Further steps may join the batch during the wait, unless the batch holds mutexes. Raises Rerun if the new steps need
+        mutexes first.
+        """
         node = self._node
         members = len(self._members)
         until_ms = node.now.now_ms + node.config.request_timeout_ms / 2
@@ -317,7 +353,9 @@ class _Transaction:
                 raise Rerun
 
     def _learn_from(self, used: UsedGroups, failure: Failure) -> None:
-        """Plans the next run after one that does not count."""
+        """Prepares the next attempt from what a failed one has shown: which keys it has used, which groups it has to lock
+        after a conflict, and how far ahead its time has to be.
+        """
         lessons = self._lessons
         keys = used.keys()
         self._written = used.written or self._written
@@ -334,7 +372,11 @@ class _Transaction:
     # -- a run
 
     def _run(self, view: AcrossView) -> list[Result]:
-        """It may have seen a state that never existed. So a limit that it has met counts only after the check."""
+        """Runs the commands of all members, and returns one result for each member. Nothing is committed yet.
+
+        The run may have seen a state that never existed. So a refusal, such as a limit that a command has met, is raised only
+        after the participants have checked what was read.
+        """
         try:
             with self._node.scripts.across_groups if self._members[0].scripts else nullcontext():
                 view.prefetch(self._to_copy, self._lessons.keys)
@@ -352,7 +394,9 @@ class _Transaction:
         raise refusal
 
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
-        """Notes what its scripts write, for their next call."""
+        """Runs the commands of one member, and returns their result. It also remembers which of their keys its scripts have
+        written, to plan the next call of these scripts.
+        """
         view.task, written = member.task, view.used.written
         view.on_cluster_port = member.view.call.client.profile.on_cluster_port
         view.may_flag = member.may_flag
@@ -368,6 +412,9 @@ class _Transaction:
         return result
 
     def _check_run(self, view: AcrossView, results: list[Result]) -> None:
+        """Raises Rerun if the run has to be repeated: it has found further keys to make linearizable, has told a script too
+        early a time, or publishes without the mutexes of its groups.
+        """
         if not view.keys_to_flag <= self._lessons.keys_to_flag:
             self._lessons.keys_to_flag |= view.keys_to_flag
             for each in self._members:
@@ -382,7 +429,9 @@ class _Transaction:
             raise Rerun
 
     def _check_replies(self, results: list[Result]) -> None:
-        """Those of other leaseholders have just come."""
+        """Raises a Failure if a command has met a limit, or a member's replies are too long together. This comes after the
+        prepare, which brings the replies of commands that have run on other nodes.
+        """
         for member, result in zip(self._members, results, strict=True):
             try:
                 check_limits(result.replies)
@@ -394,7 +443,11 @@ class _Transaction:
     # -- listings
 
     def _listing_of(self, attempt: Attempt, pattern: bytes) -> Listing:
-        """A scan takes long, and may have to wait for a step on any key. So it comes before the attempt has a lock."""
+        """Returns the listing of the keys that match a pattern, and scans the cluster for them if that has not been done yet.
+
+        A scan takes long, and may have to wait for a step on any key. So it raises Rerun if the attempt already holds a lock;
+        the next attempt scans first.
+        """
         if (listing := self._listings.setdefault(pattern)) is None:
             if attempt.has_lock:
                 raise Rerun
@@ -405,7 +458,11 @@ class _Transaction:
         return listing
 
     def _check_listings(self, used: UsedGroups) -> None:
-        """Agreed steps may have made or removed further keys. The owners also report those that this step has written."""
+        """Raises Rerun if another step may have created or removed a matching key since the scan of a pattern.
+
+        The owners report each matching key that an agreed step has changed, including those that this step has written. A
+        reported key passes only if this run has seen it exist exactly when the scan did.
+        """
         has_phantoms = False
         for pattern, listing in self._listings.items():
             assert listing is not None, "each attempt scans first"

@@ -52,6 +52,9 @@ Planned: TypeAlias = tuple[Request, Function | None, Sequence[bytes], bool]
 
 
 def planned(view: View, table: CommandTable, line: Request) -> Planned:
+    """Returns a command line with its function, its keys, and whether it writes. The keys are empty unless the line is a
+    command on a single group, whose keys are known in advance.
+    """
     # hot path
     command = table.innermost(line)[0]
     if command is None or not isinstance(function := command.handler, Function):
@@ -68,13 +71,17 @@ def _as_item(line: Request, protocol: int) -> Item:
 
 
 class AcrossView(GroupView, kw_only=True):
-    """Of one run. What ends it is raised as Aborted."""
+    """Is the view through which commands and scripts use keys in one run of a transaction across groups, at its coordinator.
+
+    It passes each use of a key on to that key's participant as an *item*: a command line, a read or an operation. A failure
+    that ends the run is raised as Aborted.
+    """
 
     attempt: Attempt
     used: UsedGroups
-    listing_of: Callable[[bytes], Listing]  # a pattern
+    listing_of: Callable[[bytes], Listing]  # returns the listing for a pattern
     placement: Placement | None = None
-    _records: dict[bytes, bytes] = {}  # noqa: RUF012 - that the present command has read
+    _records: dict[bytes, bytes] = {}  # noqa: RUF012 - the records that the present command has read
     _found_before_time: set[bytes] | None = None
     on_cluster_port: bool = False  # Each script and MSETNX has to keep to one group then.
     _in_reach: set[bytes] | None = None  # Such a command may use one of these groups, or any one if there are none.
@@ -96,7 +103,12 @@ class AcrossView(GroupView, kw_only=True):
             _or_abort(self.used.prefetch, likely, False)
 
     def run_lines(self, lines: Sequence[Planned], watched: dict[bytes, bytes], protocol: int) -> Result:
-        """The replies of other leaseholders are complete only when the run is prepared."""
+        """Runs the command lines of one step, and returns their result. No line runs if a watched key no longer has the
+        fingerprint that `watched` gives.
+
+        The reply to a command that runs on another node stays empty until the run is prepared. Raises TooLong if the replies
+        exceed their limit.
+        """
         # hot path
         result = Result(self._fingerprints(watched) if watched else {}, [], [])
         room = REPLIES_BYTES_MAX
@@ -120,7 +132,9 @@ class AcrossView(GroupView, kw_only=True):
         return result
 
     def _run_wide(self, function: Function | None, line: Request, protocol: int) -> bytes:
-        """Runs a script, or a command on several groups."""
+        """Runs a script, or a command on several groups, and returns its encoded reply. If a script has used only one key,
+        and has had a condition on it, that key is added to `keys_to_flag`.
+        """
         keys = self.table.keys_of(line) if self.may_flag and self.table.is_script(line) else ()
         self._only_key = keys[0] if len(keys) == 1 else None
         self._flagged = ()
@@ -130,7 +144,9 @@ class AcrossView(GroupView, kw_only=True):
         return reply
 
     def _note_call(self, function: Function, line: Request) -> None:
-        """V10: a condition in a script flags the key that the script names, unless it uses another one."""
+        """Notes a command that a script calls, to find out whether the script makes its key linearizable. It does so if it
+        has a condition on the only key that it names, and uses no other key (V10).
+        """
         if (keys := self.table.keys_of(line)) and {*keys} != {self._only_key}:
             self._only_key = None
         elif function.may_flag and not self._flagged:
@@ -148,7 +164,9 @@ class AcrossView(GroupView, kw_only=True):
             self._in_reach = {name}
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Its transaction was admitted before the run."""
+        """Resets the time and the count of pending bytes for a new script. Returns a context that does nothing, because the
+        whole transaction was admitted to Lua before the run.
+        """
         self.time = None
         self.pending_bytes = 0
         return nullcontext()
@@ -159,7 +177,9 @@ class AcrossView(GroupView, kw_only=True):
 
     @property
     def has_told_early_time(self) -> bool:
-        """R11: says whether TIME may have been earlier than that of the last step on a written key."""
+        """Returns whether a script may have got a TIME that is earlier than the last step on a key that the run writes (R11).
+        That is so if the run had not yet fetched that key when TIME was first called.
+        """
         return self._found_before_time is not None and not self._found_before_time.issuperset(self.used.written)
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
@@ -190,7 +210,11 @@ class AcrossView(GroupView, kw_only=True):
         return _or_abort(self.used.run, uses, on_copies)
 
     def listed(self, pattern: bytes) -> list[bytes]:
-        """What a scan has found. The keys that this step or others have used since are read."""
+        """Returns the sorted keys that match a pattern, and perhaps others. They come from a scan; the keys that this step or
+        others have changed since are checked with EXISTS.
+
+        Raises OutOfReach for a script that has to keep to one group.
+        """
         if self._in_reach is not None:
             raise OutOfReach(self.bucket)
         listing = _or_abort(self.listing_of, pattern)
@@ -225,7 +249,9 @@ class AcrossView(GroupView, kw_only=True):
         self._fetch(keys, is_whole=False)
 
     def _operate(self, operation: Callable[..., T], given: Sequence[tuple[Any, ...]]) -> list[T]:
-        """`given`: for each call, a key and the arguments."""
+        """Applies an operation of core/operations to several keys, at their participants, and returns its result for each.
+        Each tuple of `given` has a key and then the operation's arguments.
+        """
         if OPERATIONS.get(name := name_of(operation)) is not operation:
             raise OutOfReach(self.bucket)
         items = []
@@ -250,7 +276,11 @@ class AcrossView(GroupView, kw_only=True):
         raise Aborted(Busy(NOT_STAGED))
 
     def stage(self, unstaged: Unstaged) -> None:
-        """Other steps pass its first copy. If they change the source, that stays locked during the next one."""
+        """Builds a large copy at the owners of its target, and waits until it is there.
+
+        For the first copy, the attempt gives up its locks, so that other steps can pass, and then runs again. If those steps
+        have changed the source, the source stays locked during the next copy.
+        """
         began_ms = self.node.now.now_ms
         if lets_go := unstaged.is_first and self.attempt.has_lock:
             self.attempt.end()
@@ -268,7 +298,9 @@ class AcrossView(GroupView, kw_only=True):
 
 
 def _or_abort(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """A failure of the step must not become the reply to one of its commands."""
+    """Calls `work` and returns its result, but raises any Failure other than OverLimit as Aborted. A failure of the whole
+    step must not become the reply to one of its commands.
+    """
     try:
         return work(*arguments)
     except OverLimit:  # which no command catches

@@ -22,7 +22,7 @@ _INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _INTEGER_MAX = 2**63 - 1
 
-Unit: TypeAlias = tuple[int, bool]  # of a time: its milliseconds, and whether it counts from now
+Unit: TypeAlias = tuple[int, bool]  # the milliseconds of one unit, and whether the time counts from now
 EX = (1000, True)
 PX = (1, True)
 EXAT = (1000, False)
@@ -32,7 +32,9 @@ PXAT = (1, False)
 def integer_of(
     text: bytes, trouble: str = NOT_AN_INTEGER, least: int = -_INTEGER_MAX - 1, most: int = _INTEGER_MAX
 ) -> int:
-    """A 64-bit number, in the one spelling that Redis accepts; `trouble` is the error for anything else."""
+    """Parses a 64-bit integer in the one spelling that Redis accepts. Raises CommandError with the text `trouble` for any
+    other word, and for a number outside `least` to `most`.
+    """
     is_short = text.isdigit() and len(text) < 19 and text[0] != 0x30  # spares most numbers the pattern
     if not (is_short or _INTEGER.fullmatch(text)) or not least <= (number := int(text)) <= most:
         raise CommandError(trouble)
@@ -44,7 +46,9 @@ def slot_in(text: bytes) -> int:
 
 
 def decimal(infinite: str) -> Callable[[View, bytes], bytes]:
-    """Checks an increment; `infinite` is the error for an infinite one."""
+    """Returns a converter that checks that an argument is a finite decimal number, and returns it unchanged. `infinite` is
+    the text of the error for an infinite number.
+    """
 
     def check(_view: View, text: bytes) -> bytes:
         if _INFINITY.fullmatch(text):
@@ -56,7 +60,7 @@ def decimal(infinite: str) -> Callable[[View, bytes], bytes]:
 
 
 def can_be(view: View | Call, key: bytes) -> bool:
-    """Whether there can be such a key."""
+    """Returns whether such a key can exist: it is neither empty nor longer than the node's limit."""
     return 0 < len(key) <= view.node.config.key_bytes_max
 
 
@@ -76,7 +80,11 @@ def check_value(view: View, value: bytes) -> bytes:
 
 
 def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
-    """The limit of a collection. Refuses parts here whose bytes alone are too many, instead of sending them to an owner."""
+    """Returns the most bytes that a collection may have in this bucket.
+
+    Raises a Failure if `parts`, which a command wants to add, alone exceed that limit or the limit of one command. So they
+    are not sent to an owner in vain. `noun` names the type of the collection in the error.
+    """
     limit = view.node.config.collection_limit(view.bucket.has_pages)
     size = sum(map(len, parts))
     if size > limit:
@@ -93,7 +101,9 @@ def distinct(names: Iterable[bytes]) -> list[bytes]:
 
 
 def expiry_of(view: View, unit: Unit, text: bytes, *, past: bool = False) -> int:
-    """The absolute expiry, in wall-clock milliseconds, that an option such as EX asks for; `past`: it may be over already."""
+    """Returns the absolute expiry, in wall-clock milliseconds, that an option such as EX asks for. Raises CommandError for an
+    invalid time. Zero and negative numbers are valid only with `past`.
+    """
     unit_ms, relative = unit
     now_ms = view.now_ms if relative else 0
     number = integer_of(text)

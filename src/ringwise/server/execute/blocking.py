@@ -37,19 +37,22 @@ _PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
 
 
 class Wait(Struct):
-    """What a command waits for."""
+    """Describes what a blocking command waits for."""
 
     keys: Sequence[bytes]
     kind: Kind
     timeout_ms: float
     undo: Callable[[bytes], Request] | None = None  # the command that puts back what a reply has
-    wanted: Callable[[], Sequence[str]] | None = None  # of each stream; it is known after the first try
-    is_known: bool = False  # and before, too
-    set_ends: Callable[[list[str]], None] | None = None  # it waits behind `$` in all streams. This gets what it wants
+    wanted: Callable[[], Sequence[str]] | None = None  # what it waits for in each stream, known after the first try
+    is_known: bool = False  # `wanted` is known even before the first try.
+    # This is set if the command waits behind `$` in all its streams. It is told where these streams end.
+    set_ends: Callable[[list[str]], None] | None = None
 
 
 def timeout_in(text: bytes) -> float:
-    """In milliseconds."""
+    """Parses the timeout of a blocking command, which is given in seconds, and returns it in milliseconds. A timeout of 0
+    gives infinity. Raises CommandError for an invalid one.
+    """
     seconds = score_of(text)
     if seconds is None:
         raise CommandError("ERR timeout is not a float or out of range")
@@ -61,13 +64,15 @@ def timeout_in(text: bytes) -> float:
 
 
 class _Try(Call):
-    """One try of a blocked command."""
+    """Is the call for one try of a blocking command, such as BLPOP."""
 
     batch: Blocked
 
     @property
     def is_queued(self) -> bool:
-        """It has an order of its own only because its command holds back the connection."""
+        """Returns False, because a try is never part of a MULTI. It has an `Order` of its own only because the blocked
+        command holds back its connection.
+        """
         return False
 
     def wants_receipt(self) -> bool:
@@ -80,7 +85,12 @@ class _Try(Call):
         return True
 
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
-        """Only at levels at which both sides of a partition may pop one element, since the other side may do so meanwhile."""
+        """Takes over a pop that too few owners have acknowledged, and returns whether it has done so. It then calls `deliver`
+        once enough owners have the change, so that the popped members are not lost in an error.
+
+        This applies only at sloppy levels. These allow both sides of a partition to pop one element, which the other side may
+        do meanwhile.
+        """
         if is_held := self.batch.takes and self.level.sloppy:
             self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)
         return is_held
@@ -89,7 +99,9 @@ class _Try(Call):
         return self.node.id in self.node.topology.serving[self.node.bucket.slot_of(key)]
 
     def _confirm(self, keys: list[bytes], deliver: Callable[[], None]) -> None:
-        """A step that changes nothing brings what it finds to as many owners as a write needs (R11)."""
+        """Brings the state of each key to as many owners as a write needs, and then calls `deliver`. It does so by a step
+        that changes nothing (R11), which it repeats after a temporary failure for as long as the client is connected.
+        """
 
         def failed(failure: Failure) -> None:
             if self.client.transport.closing or failure.code not in _PASSING:
@@ -106,7 +118,9 @@ class _Try(Call):
 
 
 class Blocked(ReplySink):
-    """A command that may have to wait, and the place for the replies of its tries."""
+    """Runs a blocking command, such as BLPOP or XREAD BLOCK. It tries the command, waits while there is nothing, and tries
+    again when it is woken. It is also the sink for the reply of each try.
+    """
 
     def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
         self.client = call.client
@@ -120,10 +134,10 @@ class Blocked(ReplySink):
         if QUIET_MS <= wait.timeout_ms < inf:
             self._end_ms += -self._end_ms % TIMEOUT_GRID_MS
         self.is_waiting = self.is_trying = self.has_tried = False
-        self._gave_way = False  # to earlier waiters, which may have gone
-        self._is_woken = False  # during a try, which may have looked too early
+        self._gave_way = False  # It has queued behind earlier waiters without a try. They may have gone since.
+        self._is_woken = False  # It was woken during a try, which may have read too early.
         self._last_reply: bytes | None = None  # for the client, unless the try finds something
-        self.read_bytes = 0  # of later commands (server/connection/session.py)
+        self.read_bytes = 0  # So much of later commands has been read (server/connection/session.py).
         call.hold_back_others()
         self.client.replies.set_blocked(self)
         self._note_consumer()
@@ -141,7 +155,9 @@ class Blocked(ReplySink):
             self.wake()
 
     def _note_consumer(self) -> None:
-        """R19. The reader of a stream takes nothing that it could lose."""
+        """Notes that the bucket is used as a task queue, so that its forwarded list commands get receipts (R19). A read of a
+        stream does not count, because it takes nothing that it could lose.
+        """
         if self._wait_for.wanted is None:
             self._call.node.forwarding.receipts.queues.add(self.bucket.number)
 
@@ -202,7 +218,9 @@ class Blocked(ReplySink):
             self.client.transport.crash(mistake)
 
     def fill(self, index: int, reply: bytes) -> None:
-        """A try has ended."""
+        """Handles the reply of a try. A real reply goes to the client; if the client has left, what the try has popped is put
+        back. After a null reply, the command waits or tries again, unless its wait has ended meanwhile.
+        """
         assert self.is_trying
         self.is_trying = False
         if reply not in _NOTHING:
@@ -235,13 +253,15 @@ class Blocked(ReplySink):
             self.end()
 
     def end(self, reply: bytes = b"") -> None:
-        """Ends the wait with this reply, or as a timeout does."""
+        """Ends the wait, and answers the client with `reply`, or by default with the null reply of a timeout. A try that is
+        under way finishes first, and what it finds takes precedence.
+        """
         self._last_reply = reply or NULL_ARRAY[self.client.protocol]
         if not self.is_trying:
             self._answer(self._last_reply)
 
     def check_rights(self) -> None:
-        """Its user has other rules now."""
+        """Ends the wait with an error if the client's user may no longer run this command."""
         call = self._call
         rights = self.client.login.rights
         if (denial := rights.denial(call.command, call.arguments, self.bucket.label)) is not None:
@@ -251,7 +271,9 @@ class Blocked(ReplySink):
         self.leave().reply(reply)
 
     def leave(self) -> Call:
-        """It has a reply. Returns the call that gets it."""
+        """Removes the command from the node's waiters, unblocks its connection, and returns the original call, which the
+        caller has to answer.
+        """
         if self.is_waiting:
             self._call.node.waiters.remove(self)
         has_waited = self.is_waiting

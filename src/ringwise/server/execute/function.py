@@ -29,7 +29,9 @@ def always(*_values: object) -> bool:
 
 @dataclass(eq=False)
 class Function:
-    """A command on keys (view.py), and its handler in the table. A subclass is a shape (shapes.py)."""
+    """Wraps the function of a command on keys (view.py) with what is known of it before it runs, and is the command's handler
+    in the table. Each subclass is one shape: read, step or plan (shapes.py).
+    """
 
     body: Callable[..., Value]
     prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
@@ -39,7 +41,7 @@ class Function:
     target_conditional_if: When = never  # So it does on its second key, to which it copies the first.
     # It takes something away for one client, rests on a condition, or replaces what it has read, so that its late write would
     # not merge. Then it is agreed (R12), and else it is fenced (R11).
-    decides_if: When = never  # what is conditional always does
+    decides_if: When = never  # A conditional change always decides.
     needs_level: Callable[[View, bytes, Level], Level] | None = None  # raises the level for its key, or refuses it
     brief_arguments_max: int = 2_000  # with more, it may have to pause even on a small record (`Step.is_brief`)
 
@@ -49,10 +51,10 @@ class Function:
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
         self.may_flag = self.conditional_if is not never or self.target_conditional_if is not never
         self.may_decide = self.conditional_if is not never or self.decides_if is not never
-        self.is_ordinary = self.resolve is None and self.needs_level is None  # in a pipeline (shared_step.py)
+        self.is_ordinary = self.resolve is None and self.needs_level is None  # It may share a step (shared_step.py).
 
     def __call__(self, call: Call) -> None:
-        """Begins the command for a connection. Raises a Failure."""
+        """Starts the command for a connection. Raises a Failure if the command is refused at once."""
         raise NotImplementedError
 
     def level_for(self, view: View, level: Level, values: Sequence[Any]) -> Level:
@@ -60,7 +62,9 @@ class Function:
         return view.bucket.conditional(level) if self.conditional_if(*values) else level
 
     def decides(self, view: View, values: Sequence[Any] | None = None) -> bool:
-        """`values`: the arguments of the view's command, if they are parsed already."""
+        """Returns whether the view's command is a deciding step, on which the owners have to agree by Paxos (R12). `values`
+        are its arguments, if they are parsed already. A line that cannot be parsed decides nothing.
+        """
         if not self.may_decide or self.decides_if is always:
             return self.may_decide
         try:
@@ -70,20 +74,26 @@ class Function:
         return self.conditional_if(*values) or self.decides_if(*values)
 
     def as_shared(self, view: View) -> Request | None:
-        """Its line for a step that it shares with its pipeline, if alone it is one step at the level of its client, too
-        (shared_step.py). Raises a Failure."""
+        """Returns the command line to put into a step that it shares with its neighbours in a pipeline (shared_step.py), or
+        None if it cannot share one.
+
+        A command can share a step only if it would be one step at its client's level when sent alone. Raises a Failure if the
+        line cannot be parsed.
+        """
         return None
 
     # -- what a transaction has to know
 
-    is_read: ClassVar[bool] = False  # it finds all its keys there, without a fetch
+    is_read: ClassVar[bool] = False  # The function expects all its keys to be fetched before it runs.
 
     @property
     def takes_outlines(self) -> bool:
         return False
 
     def flagged_keys(self, view: View, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Returns those of its keys that the view's command makes linearizable if it changes them (V10)."""
+        """Returns those of `keys` that the view's command makes linearizable if it changes them, because it has a condition
+        on them (V10).
+        """
         try:
             values = self.parse(view)
         except Failure:  # That will be its reply.
@@ -91,28 +101,36 @@ class Function:
         return keys[:1] if self.conditional_if(*values) else keys[1:2] if self.target_conditional_if(*values) else ()
 
     def is_long(self, line: Request) -> bool:
-        """It has very many members, and needs nothing of its transaction. So it is not parsed before it runs."""
+        """Returns whether the line has so many members that a transaction does not parse it before it runs. Such a command
+        needs nothing special of its transaction.
+        """
         return False
 
     def reads_first(self, values: Sequence[Any]) -> bool:
+        """Returns whether the command, with these parsed arguments, begins with a read of its keys when it is sent alone."""
         return False
 
     def finds_keys(self, line: Request) -> bool:
-        """It may read any key of its bucket, beside those that the line names."""
+        """Returns whether the command may read any key of its bucket, besides those that the line names."""
         return False
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:
+        """Returns whether the command, with these parsed arguments, cannot be part of a step, as when it uses another bucket."""
         return False
 
     def variant(self, **keywords: object) -> Function:
-        """The command with values for its keyword-only parameters: LPUSH is `push.variant(left=True)`."""
+        """Returns a copy of the command with fixed values for its keyword-only parameters. For example, LPUSH is
+        `push.variant(left=True)`.
+        """
         if self.prepare is not None:
             return replace(self, prepare=partial(self.prepare, **keywords))
         return replace(self, body=partial(self.body, **keywords))
 
 
 def function_of(table: CommandTable, line: Request) -> Function | None:
-    """None if the command is about the connection, the node or a whole bucket."""
+    """Returns the function of the command on keys that a line names. Returns None if the command is unknown, or is about the
+    connection, the node or a whole bucket.
+    """
     command = table.find(line[0])
     if command is not None and command.subcommands:
         command = table.innermost(line)[0]

@@ -15,8 +15,11 @@ from ringwise.server.execute.call import Call
 
 
 class Gather(Collector):
-    """Calls `done`; the command is answered with any Failure that this raises. If an operation has failed it calls `failed`
-    instead, which answers with an error."""
+    """Collects the outcomes of `count` reads or writes of one command, and then calls `done`. If an operation has failed, it
+    calls `failed` instead, or by default answers the command with the error.
+
+    If a callback raises a Failure, the command is answered with that error.
+    """
 
     def __init__(
         self,
@@ -54,19 +57,25 @@ class Gather(Collector):
         return self.call.holds_on(index, deliver)
 
     def worst(self) -> Failure:
-        """One of unknown outcome, if there is one."""
+        """Returns the failure to report to the client: one that leaves the outcome unknown if there is any, and else a
+        refusal.
+        """
         return min(self.failures.values(), key=is_refusal)
 
 
 class OwnOrOutlines(Gather):
-    """For a command that can do with the outline of a large collection that this node lacks."""
+    """Collects reads for a command that can do with an outline, without the members, of a large collection that this node
+    lacks.
+    """
 
     def need(self) -> int:
         return OUTLINE
 
 
 class Outlines(OwnOrOutlines):
-    """For a command that needs no members of collections, and may name hundreds of large ones."""
+    """Collects reads for a command that needs no members of collections. It keeps only the outline of a large one, because
+    the command may name hundreds.
+    """
 
     def found(self, index: int, record: bytes) -> None:
         try:

@@ -40,17 +40,17 @@ from ringwise.wire.resp import Request
 P = ParamSpec("P")
 T = TypeVar("T")
 
-PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # of replies that could also be made in several turns
-PARSED_LINES_MAX = 64  # before the step runs
-NO_USER = b" "  # stands for one that was removed
+PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # This limits the replies of a step that a pipeline shares.
+PARSED_LINES_MAX = 64  # At most so many lines are parsed before the step runs.
+NO_USER = b" "  # stands for a user that was removed
 ABSENT = b"-"  # begins the fingerprint of a key without a record
-# Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
+# These say which nodes the mutex of a step keeps from publishing (R13): none, those of the client's data centre, or all.
 NO_MUTEX, AMONG_LOCAL, AMONG_ALL = range(3)
 NEEDS_MUTEX = b"?"  # begins the outcome of a step that has done nothing, because it needs the mutex in the next byte
 
 
 class Task(Struct, array_like=True, gc=False):
-    """What a step is to do."""
+    """Describes what a step on one group is to do, in the form in which it is sent to an owner."""
 
     key: bytes
     is_several: bool
@@ -68,7 +68,9 @@ class Task(Struct, array_like=True, gc=False):
     is_full: bool = False  # the bucket refused growth when the step began (S11, S12)
 
     def of_client(self, client: Client) -> Task:
-        """Adds what its scripts have to know of a client that `is_screened`. Returns itself."""
+        """Adds to the task what its scripts have to know of the client: the user whose rights they have, and whether the
+        bucket is full. Returns the task itself. Only a client whose commands are screened needs this.
+        """
         self.user = b"" if client.login.rights.is_unlimited else client.login.rights.name or NO_USER
         self.is_full = client.node.bucket.is_full
         return self
@@ -86,7 +88,9 @@ PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, an
 
 
 def result_of(outcome: bytes) -> Result:
-    """A step of one line that leaves nothing else has only its reply."""
+    """Decodes the outcome of a step on a group into a `Result`. A step of one line, without watched keys or messages, has
+    just its encoded reply as its outcome.
+    """
     return _RESULT.decode(outcome) if outcome[0] == PACKED else Result({}, [outcome], [[]])
 
 
@@ -103,7 +107,7 @@ class Discarded(Refused):
 
 
 class GroupView(View):
-    """Of all keys of a group."""
+    """Is the view through which commands and scripts read and change any key of one group, inside a step."""
 
     table: CommandTable
     working_copies: WorkingCopies
@@ -111,10 +115,10 @@ class GroupView(View):
     task: Task
     announcement: Announcement | None = None  # gets the key events (R13)
     is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
-    keep: Callable[[Pieces], bytes] | None = None  # a long reply, for a client that can take it in pieces
-    time: Value = None  # that the present script was told
+    keep: Callable[[Pieces], bytes] | None = None  # stores a long reply, and returns a ticket for its pieces
+    time: Value = None  # what TIME has told the present script
     script_has_written: bool = False
-    pending_bytes: int = 0  # of its changes and messages
+    pending_bytes: int = 0  # the size of the present script's changes and messages
     _record_bytes: dict[bytes, int] = {}  # noqa: RUF012 - by key, of the records that count in `pending_bytes`
 
     @property
@@ -126,7 +130,7 @@ class GroupView(View):
         return len(self.task.lines) == 1 and self.arguments is self.task.lines[0]
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
-        """Returns the reply to a command."""
+        """Runs one command line on this view, announces its key events, and returns its encoded reply."""
         # hot path
         self.arguments = line
         self.protocol = protocol
@@ -143,7 +147,9 @@ class GroupView(View):
         return reply_to(self, function, values)
 
     def error_reply(self, failure: Failure) -> bytes:
-        """Raises OverLimit, also if the command met it after some of its writes. No script can catch that."""
+        """Returns the encoded error reply for a failed command. If the command has met a limit, even after some of its
+        writes, it raises OverLimit instead, which ends the step and which no script can catch.
+        """
         cause = failure.__cause__ if isinstance(failure, FailedAfterWrite) else failure
         if isinstance(cause, OverLimit):
             raise cause
@@ -161,7 +167,9 @@ class GroupView(View):
         )
 
     def fetch(self, keys: Sequence[bytes]) -> None:
-        """So one read finds them all, however early the command ends."""
+        """Touches all these keys at once, so that a single read from the owners brings them all, however early the command
+        ends.
+        """
         for key in keys:
             self.read(key)
 
@@ -211,16 +219,22 @@ class GroupView(View):
         return super().write(key, write)
 
     def listed(self, pattern: bytes) -> list[bytes]:
-        """All keys that match the pattern, and perhaps others."""
+        """Returns all keys of the group, which the caller has to match against the pattern. Raises OutOfReach unless the
+        bucket is grouped.
+        """
         if not self.bucket.grouped:
             raise OutOfReach(self.bucket)
         return self.working_copies.keys()
 
     def note_time(self) -> None:
-        """A script asks for TIME. On one group, the lease has made that later than the time of all earlier steps."""
+        """Notes that a script asks for TIME. On one group there is nothing to do, because the lease has made this step's time
+        later than that of all earlier steps.
+        """
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Within the result, it may take a Lua state."""
+        """Resets the time and the count of pending bytes for a new script. Returns the context within which the script may
+        take a Lua state.
+        """
         if self.time or self.pending_bytes:
             self.time = None
             self.pending_bytes = 0
@@ -229,13 +243,13 @@ class GroupView(View):
 
 
 class GroupStep(WideStep):
-    """`result_of` reads its outcome."""
+    """Is a step that runs the command lines of a `Task` on one group of keys. `result_of` decodes its outcome."""
 
     _node: Node
     _table: CommandTable
     task: Task
     announcement: Announcement | None = None
-    _ticket: bytes = b""  # of its last run
+    _ticket: bytes = b""  # for the long reply of its last run
 
     @staticmethod
     def of(node: Node, table: CommandTable, task: Task) -> GroupStep:
@@ -247,7 +261,11 @@ class GroupStep(WideStep):
 
     @property
     def decides(self) -> bool:
-        """Of very many lines, it looks only at the names."""
+        """Returns whether the owners have to agree on this step by Paxos (R12). They have to if it may write and has several
+        keys, a watched key, a script or a deciding command.
+
+        If there are very many lines, they are not parsed, and any command that may decide counts.
+        """
         # hot path
         task = self.task
         lines = self.task.lines
@@ -260,9 +278,8 @@ class GroupStep(WideStep):
                 return True
             if command is None or not isinstance(function := command.handler, Function) or not function.may_decide:
                 continue
-            head = (
-                line[: ARGUMENTS_MAX + len(line) % 2] if function.is_long(line) else line
-            )  # options come before members
+            # The head of a long line is enough, because options come before members.
+            head = line[: ARGUMENTS_MAX + len(line) % 2] if function.is_long(line) else line
             if is_long or function.decides(view_of(self._node, head, task.protocol)):
                 return True
         return False
@@ -283,9 +300,8 @@ class GroupStep(WideStep):
     def run_in(self, working_copies: WorkingCopies) -> bytes:
         task = self.task
         savepoint = working_copies.savepoint()
-        now_ms = (
-            working_copies.now_ms if working_copies.now_ms > task.sent_ms else task.sent_ms
-        )  # by neither clock does a lock end early
+        # A time to live counts from the later of the two nodes' clocks, so that a lock ends early by neither.
+        now_ms = working_copies.now_ms if working_copies.now_ms > task.sent_ms else task.sent_ms
         view = GroupView(
             self._node,
             [],
@@ -356,7 +372,12 @@ class GroupStep(WideStep):
         return self._ticket
 
     def _ask_for_agreement(self, working_copies: WorkingCopies, savepoint: int) -> None:
-        """A condition makes its key linearizable, unless it shares a script or a transaction with other keys."""
+        """Handles a step that has had a condition, but has run without the owners' agreement. Raises NeedsSync if the step
+        has to run again and make its key linearizable.
+
+        A condition makes its key linearizable, unless it shares a script or a transaction with other keys. Such a step
+        passes, or gets ConditionNotChecked if a fallback node has counted. A step that a pipeline shares gets NoStep.
+        """
         if self.task.is_pipeline:
             raise NoStep("each condition has to be agreed by itself")
         used = working_copies.used(savepoint)
@@ -370,7 +391,9 @@ class GroupStep(WideStep):
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
-    """The step of commands that another node has sent."""
+    """Rebuilds a step of commands from the arguments that another node has sent. Their number tells the kind: a command on
+    one key, a step on a group, or a query.
+    """
     if len(arguments) == 1:
         return KeyStep.forwarded(table, node, arguments[0])
     if len(arguments) == 3:
@@ -379,7 +402,9 @@ def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
 
 
 def fingerprint_of(working_copy: WorkingCopy) -> bytes:
-    """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
+    """Returns the fingerprint of a key for WATCH. It changes with each write of the key, at its expiry, and when its bucket
+    is emptied.
+    """
     if working_copy.record in (b"", ONLY_LINEARIZABLE_FLAG):
         return ABSENT + working_copy.bucket.row_key(b"")
     return b"+" + xxh3_128_digest(

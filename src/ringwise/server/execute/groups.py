@@ -18,7 +18,9 @@ def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
 
 
 def keys_of_step(call: Call) -> list[bytes]:
-    """The keys of a command, if it runs as one step on their group; else none."""
+    """Returns the keys of a command if it runs as one step on their group, and else an empty list. It does so in a grouped
+    bucket, or if several keys share a hash tag, unless the command is too large.
+    """
     bucket = call.node.bucket
     command = call.command
     line = call.arguments
@@ -32,21 +34,27 @@ def keys_of_step(call: Call) -> list[bytes]:
 
 
 def keys_of(call: Call) -> list[bytes]:
-    """Those that can exist, each once."""
+    """Returns the keys that the call names, without duplicates and without keys that are empty or too long."""
     keys = call.command.keys_of(call.arguments)
     return keys if len(keys) == 1 and can_be(call, keys[0]) else [key for key in distinct(keys) if can_be(call, key)]
 
 
 def may_cross(client: Client) -> bool:
-    """Whether it can have a step across groups. A client of Redis Cluster expects the error."""
+    """Returns whether the client's steps may span several groups of keys. They may not in a grouped bucket, nor on the
+    cluster port, where a client of Redis Cluster expects the error.
+    """
     return not (client.node.bucket.grouped or client.profile.on_cluster_port)
 
 
 def has_majority(level: Level) -> bool:
-    """Returns False if the client has chosen speed or availability instead."""
+    """Returns whether steps at this level may wait for a majority of the owners. Returns False for a local level, or one with
+    R or W of 1, by which the client has chosen speed or availability.
+    """
     return level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
 
 
 def moves_across(call: Call) -> bool:
-    """As `may_cross`, for a command that can also do without."""
+    """Returns whether a command that moves data between groups, such as RENAME, should run as one transaction rather than as
+    several steps. That needs a level with a majority, a bucket whose conditions are agreed, and a client that `may_cross`.
+    """
     return has_majority(call.level) and call.node.bucket.rules.conditions == "agreed" and may_cross(call.client)

@@ -28,14 +28,14 @@ from ringwise.wire.resp import Request
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# Of one command that can do without a step, and otherwise goes to another node in one frame.
+# A larger command avoids being one step if it can, because a step goes to another node in one frame.
 ARGUMENTS_MAX = 2_000
 BYTES_MAX = 8 * 1024 * 1024
 _FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | None])
 
 
 class KeyView(View):
-    """Of one key that a step changes. `records` has other keys, which were read before."""
+    """Is the view of the one key that a step changes. `records` has other keys, which were read before the step."""
 
     working_copy: WorkingCopy
 
@@ -52,7 +52,9 @@ class KeyView(View):
 
 
 def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
-    """Runs the command of the view, whatever its shape. `values`: its arguments, if they are parsed already."""
+    """Runs the view's command by calling its function, and returns the encoded reply, which may be an error. `values` are the
+    command's arguments, if they are parsed already.
+    """
     # hot path
     if function is None:  # it comes from a later version
         return error(unknown_command(view.arguments))
@@ -68,7 +70,7 @@ def reply_to(view: View, function: Function | None, values: Sequence[Any] | None
 
 
 class KeyStep(Step):
-    """Its outcome is the reply."""
+    """Is a step that runs one command on one key. Its outcome is the encoded reply."""
 
     _arguments: Request
     sent: View  # as the node of the client saw it
@@ -105,7 +107,7 @@ class KeyStep(Step):
     def run(self, working_copy: WorkingCopy) -> bytes:
         # hot path
         sent = self.sent
-        # by neither clock does a lock end early
+        # A time to live counts from the later of the two nodes' clocks, so that a lock ends early by neither.
         now_ms = working_copy.now_ms if working_copy.now_ms > sent.now_ms else sent.now_ms
         view = KeyView(
             sent.node,

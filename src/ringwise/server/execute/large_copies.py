@@ -34,8 +34,14 @@ def place_large(
     expiry_ms: int = 0,
     moves: bool = False,
 ) -> int | None:
-    """Returns how many versions the target has got; None if a result of about `size` bytes has to go in the ordinary way.
-    `moves`: the one source is read again before the copy is placed. Nothing is done if it has gone."""
+    """Stores a large result of about `size` bytes under `target`: the owners first build a staged copy of `content()`, and a
+    short step then puts it in place (V11).
+
+    Returns how many versions the target has got, or 0 if nothing was stored, as when the target exists and `replaces` is
+    False. Returns None if the result is small or cannot be staged, so that the caller has to write it in the ordinary way.
+
+    With `moves`, the one source is read again before the copy is placed, and nothing is stored if it has gone.
+    """
     node = to or view.node
     bucket = (to or view).bucket
     if size < FROM_BYTES or not (bucket.has_pages and view.is_by_itself):

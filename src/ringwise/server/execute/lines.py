@@ -15,7 +15,7 @@ class Lines(Struct, eq=False):
     """The commands of a step, and what their client asks of it."""
 
     lines: list[Request]
-    keys: Sequence[bytes]  # that they name
+    keys: Sequence[bytes]  # the keys that the lines name
     level: Level
     writes: bool
     is_optional: bool = False  # they can also run one after another, so fallback nodes may serve them
@@ -26,5 +26,5 @@ class Lines(Struct, eq=False):
     has_keys_to_flag: bool = False  # A step across groups has found that they may make keys linearizable (V10).
     watched: dict[bytes, bytes] = {}
     messages: Sequence[Request] = ()
-    publish: Callable[[Result], None] = lambda _result: None  # sends these, and those of the result
-    mutex: int = NO_MUTEX  # that they are known to need
+    publish: Callable[[Result], None] = lambda _result: None  # sends `messages`, and those of the result
+    mutex: int = NO_MUTEX  # the mutex that the lines are known to need

@@ -29,10 +29,10 @@ from ringwise.wire.replies import PIECE_BYTES, Encoded, Pieces, error
 
 S = TypeVar("S", bytes, bytes | None)
 
-# Of a reply that has to be whole. It is as much as four of the largest values, and more than any collection of release 0.4.0.
+# This limits a reply that has to be whole. It holds four of the largest values, or any collection of release 0.4.0.
 REPLY_BYTES_MAX = 64 * 1024 * 1024
-PIECE_ELEMENTS = 1_000  # a few milliseconds
-STORED_BYTES_MIN = 32  # of an element
+PIECE_ELEMENTS = 1_000  # One piece takes a few milliseconds to make.
+STORED_BYTES_MIN = 32  # An element takes at least so much in storage.
 
 
 def too_long() -> OverLimit:
@@ -45,9 +45,11 @@ def check_reply_size(size: int) -> None:
 
 
 def array_reply(header: bytes, count: int, elements: Iterable[bytes], stored_bytes: int = 0) -> Encoded | Pieces:
-    """A header and `count` encoded elements, which a worker may take from the iterable later. So that must not pause.
+    """Returns a reply that consists of `header` and `count` encoded elements: whole if it is short, and else as pieces that
+    are made on demand.
 
-    `stored_bytes`: of the collection, if the reply has all of it.
+    A worker thread may take the elements from the iterable later, so the iterable must not pause. `stored_bytes` is the size
+    of the collection, if the reply has all of it.
     """
     left = iter(elements)
     if count <= PIECE_ELEMENTS:
@@ -75,7 +77,9 @@ def _pieces(elements: Iterator[bytes], first: bytes) -> Iterator[bytes]:
 
 
 def concatenated(parts: Sequence[bytes | Pieces]) -> Encoded | Pieces:
-    """None of them is empty, or a ticket."""
+    """Joins several encoded parts into one reply, which comes in pieces if any part does. No part may be empty, or a ticket
+    for a reply that another node keeps.
+    """
     if long := [each for each in parts if isinstance(each, Pieces)]:
         pieces = chain.from_iterable(each.left if isinstance(each, Pieces) else (each,) for each in parts)
         return Pieces(pieces, sum(each.stored_bytes for each in long))
@@ -83,13 +87,17 @@ def concatenated(parts: Sequence[bytes | Pieces]) -> Encoded | Pieces:
 
 
 def joined(reply: Pieces) -> bytes:
-    """For a step. It pauses (B6), and raises OverLimit."""
+    """Joins the pieces of a long reply into one string, for a step that needs it whole. It pauses for other clients meanwhile
+    (B6), and raises OverLimit beyond `REPLY_BYTES_MAX`.
+    """
     check_reply_size(reply.stored_bytes)
     return b"".join(within_limit(paced(reply.left, 2)))
 
 
 def within_limit(strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
-    """Raises OverLimit as soon as they are too much for a whole reply."""
+    """Returns the strings as a list. Raises OverLimit as soon as their total size, less `uncounted_bytes`, exceeds
+    `REPLY_BYTES_MAX`.
+    """
     found = []
     size = -uncounted_bytes
     for each in strings:
@@ -100,11 +108,14 @@ def within_limit(strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
 
 
 def most_members(size: int, count: int) -> int | None:
-    """How many members of a collection of so many bytes and members fit into a whole reply, on average; None: all."""
+    """Returns how many members of average size fit into one whole reply, for a collection of `size` bytes and `count`
+    members. Returns None if all of them fit.
+    """
     return None if size <= REPLY_BYTES_MAX else max(1, count * REPLY_BYTES_MAX // size)
 
 
 def ticket_for(node: Node, reply: Pieces) -> bytes:
+    """Keeps a long reply on this node, and returns the ticket with which the client's node fetches its pieces."""
     return node.kept_replies.keep(partial(_from_worker, node, reply.left), reply.stored_bytes)
 
 
@@ -127,7 +138,9 @@ def _from_worker(node: Node, pieces: Iterator[bytes], then: Then) -> None:
 
 
 class LongReply:
-    """Answers a call with some parts: encoded bytes, pieces, or tickets."""
+    """Answers a call with a reply that may be too long to hold in memory. Its parts are encoded bytes, pieces that are made
+    on demand, or tickets for replies that a node keeps.
+    """
 
     def __init__(self, call: Call, parts: Sequence[bytes | Pieces]) -> None:
         self._call = call.for_long_reply()
@@ -188,7 +201,11 @@ class LongReply:
         self._client.replies.count_collected(len(piece))
 
     def _collect(self, piece: bytes | Failure) -> None:
-        """The commands of a MULTI run side by side, so they share the limit."""
+        """Adds the next piece to a reply that has to be whole, and asks for more. An empty piece completes the reply; a
+        Failure, or too many bytes, ends it with an error.
+
+        The commands of a MULTI run side by side, so they share the limit.
+        """
         if isinstance(piece, Failure):
             has_written = "write" in self._call.command.flags
             self._end(error((UnknownOutcome(1, 1, str(piece)) if has_written else piece).reply()))

@@ -53,12 +53,16 @@ MemberPairs: TypeAlias = Annotated[Sequence[bytes], MEMBER_PAIRS]
 
 
 def integer(*trouble_and_limits: Any) -> Convert:
-    """With the arguments of `integer_of`."""
+    """Returns a converter that parses an integer argument. It takes the optional arguments of `integer_of`: the text of the
+    error, and the least and the greatest value.
+    """
     return lambda _view, text: integer_of(text, *trouble_and_limits)
 
 
 def choice(trouble: str = SYNTAX, /, **meanings: object) -> Convert:
-    """One of these words, in any letter case."""
+    """Returns a converter that accepts one of the words that are given as keywords, in any letter case, and returns its
+    meaning. For any other word, the converter raises CommandError with the text `trouble`.
+    """
     by_word = {word.encode(): meaning for word, meaning in meanings.items()}
 
     def convert(_view: View, word: bytes) -> object:
@@ -92,7 +96,9 @@ class Rest:
 
 @dataclass(frozen=True)
 class Late(Generic[T]):
-    """The end of a line that Redis checks only after it has looked at the key: HSCAN of an absent key accepts any options."""
+    """Holds arguments, or their parsing error, until the command asks for them. Redis checks some arguments only after it has
+    read the key: HSCAN of an absent key accepts any options.
+    """
 
     _outcome: T | Failure
 
@@ -103,24 +109,32 @@ class Late(Generic[T]):
 
 
 class OneOf:
-    """Marks a field of `Options` that has several words, which exclude each other. A function converts the next word."""
+    """Marks a field of `Options` that is set by one of several words, which exclude each other. If a word's meaning is a
+    function, that function converts the next word.
+    """
 
     def __init__(self, **meanings: object) -> None:
         self.meanings = meanings
 
 
 class AnyOf(OneOf):
-    """The same for words that may be combined. Their meanings are bits."""
+    """Marks a field of `Options` that is set by several words, which may be combined. Their meanings are bits."""
 
 
 def followed(meaning: object) -> Convert:
-    """For `OneOf`: the field gets this meaning together with the next word."""
+    """Returns a converter for an option of `OneOf` that takes an argument. The field gets the pair of `meaning` and that
+    argument.
+    """
     return lambda _view, word: (meaning, word)
 
 
 class Options:
-    """Each field of a subclass is an option, and its name is the word. A `bool` stands alone, a tuple takes as many words as its
-    default has, and any other type takes one. Of a repeated option, the last one counts."""
+    """Is the base class for the named options of a command. Each field of a subclass is an option, and its name is the
+    option's word.
+
+    A `bool` stands alone, a tuple takes as many words as its default has, and any other type takes one. Of a repeated option,
+    the last one counts.
+    """
 
     # By word: the field, how many words follow, the meaning or their converter, and the marks.
     _words: ClassVar[dict[bytes, tuple[str, int, Any, Sequence[Any]]]] = {}
@@ -147,12 +161,14 @@ class Options:
 
     @staticmethod
     def refusal(_view: Any, _word: bytes) -> str:
-        """The error for a word that is unknown, is not allowed here, or lacks its arguments."""
+        """Returns the text of the error for an option that is unknown, is not allowed here, or lacks its arguments."""
         return SYNTAX
 
     @classmethod
     def of(cls, view: View | Call, words: Sequence[bytes]) -> Self:
-        """For a command that is no function of a view. Raises a Failure."""
+        """Parses these words as options, and returns them. It serves commands whose arguments no `Parser` reads. Raises a
+        Failure for a wrong option.
+        """
         values: list[Any] = list(words)
         cls.read(view, values, 0)
         options: Self = values[0]
@@ -160,7 +176,11 @@ class Options:
 
     @classmethod
     def read(cls, view: View | Call, values: list[Any], at: int, is_last: bool = True) -> None:
-        """Unless they are last, the options end before the first unknown word."""
+        """Parses the options that begin at `values[at]`, and replaces their words in `values` with one instance of this
+        class. Raises CommandError for a wrong option.
+
+        Unless `is_last`, other arguments may follow, and the options end before the first unknown word.
+        """
         # hot path
         options = cls()
         end = at
@@ -194,7 +214,9 @@ class Options:
 
 
 class Parser:
-    """Of the command line for `body`. If there is a `prepare`, the line is for that, and it returns the arguments of `body`."""
+    """Parses command lines into the arguments of `body`, by the annotations of its parameters. If there is a `prepare`, the
+    line is parsed for that function, which returns the arguments of `body`.
+    """
 
     def __init__(self, body: Callable[..., object], prepare: Callable[..., Sequence[Any]] | None) -> None:
         self._prepare = prepare
@@ -217,7 +239,9 @@ class Parser:
         self._defaults = None if Parameter.empty in defaults else defaults
 
     def parse(self, view: View) -> Sequence[Any]:
-        """Raises a Failure. The table has checked the number of arguments."""
+        """Returns the parsed arguments of the view's command line. Raises a Failure for a wrong argument. The command table
+        has already checked their number.
+        """
         # hot path
         values: list[Any] = view.arguments[1:]
         for at, convert in self._converters:
@@ -234,7 +258,9 @@ class Parser:
         return values if self._prepare is None else self._prepare(view, *values)
 
     def members(self, values: Sequence[Any]) -> Names:
-        """The members or fields among parsed arguments; None if the command may be about others."""
+        """Returns the members or fields that the parsed arguments name, if the command concerns only those. Returns None if
+        it may concern any member of its key.
+        """
         for at, each, marks in self._members:
             if MEMBER in marks:
                 return list(values[at:]) if each.kind is Parameter.VAR_POSITIONAL else [values[at]]
@@ -249,7 +275,7 @@ def _parameters(function: Callable[..., object]) -> list[Parameter]:
 
 
 def _unwrapped(hint: Any) -> tuple[Any, Sequence[Any]]:
-    """The type without `| None`, and its marks."""
+    """Returns the type in a type hint, without `| None`, and the metadata that `Annotated` has attached to it."""
     if get_origin(hint) is Annotated:
         kind, marks = _unwrapped(hint.__origin__)
         return kind, (*marks, *hint.__metadata__)
@@ -257,7 +283,7 @@ def _unwrapped(hint: Any) -> tuple[Any, Sequence[Any]]:
 
 
 def _converter(hint: Any) -> Convert | None:
-    """None if the word stays as it is."""
+    """Returns the function that converts a word for a parameter with this type hint, or None if the word stays as it is."""
     kind, marks = _unwrapped(hint)
     return next(filter(callable, marks), None) or {bytes: None, int: lambda _view, text: integer_of(text)}[kind]
 
@@ -299,7 +325,9 @@ def _reader(hint: Any, default: object, is_last: bool) -> Reader:
 
 
 def _leading(options: type[Options]) -> Reader:
-    """For options before other words, as in ZADD. A line without any costs one look-up."""
+    """Returns a reader for options that come before other arguments, as in ZADD. A line without any option costs only one
+    look-up.
+    """
     words, none = options._words, options()
 
     def read(view: View, values: list[Any], at: int) -> None:

@@ -47,9 +47,11 @@ NO_TASK = Task(b"", True, 2, 0, [], {}, False)  # so no command is by itself, an
 
 
 class ItemView(GroupView):
-    """Runs items, on the working copies of a participant or on the copies of its coordinator."""
+    """Runs the items of a transaction across groups: command lines, reads and operations. It works on the working copies of a
+    participant, or on the copies that the coordinator has fetched.
+    """
 
-    seed: int = 0  # of the present item
+    seed: int = 0  # seeds the random choices of the present item, so that a repetition makes the same ones
 
     @staticmethod
     def of(table: CommandTable, node: Node, working_copies: WorkingCopies) -> ItemView:
@@ -106,7 +108,9 @@ class ItemView(GroupView):
         )
 
     def read(self, key: bytes) -> bytes:
-        """R7: the clock of the coordinator may be ahead."""
+        """Returns the record of a key as the transaction sees it. Whether a linearizable key has expired is judged by the
+        transaction's time, because the coordinator's clock may be ahead of this node's (R7).
+        """
         # hot path
         record = super().read(key)
         is_flagged = self.working_copies.is_linearizable and is_linearizable(record)
@@ -114,7 +118,9 @@ class ItemView(GroupView):
 
 
 def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple[bytes | int, ...]) -> bytes:
-    """`kind`: of its key events."""
+    """Applies the operation called `name` to a key, and announces key events of the given `kind`, if any. Returns its result
+    in msgpack; that is nil unless the result is a number or serves as a reply.
+    """
     view.arguments = []
     run = partial(view.apply, key, OPERATIONS[name], *arguments)
     result = announce_operation(view.announcement, view, key, kind, run) if view.announcement and kind else run()

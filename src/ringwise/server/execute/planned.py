@@ -13,7 +13,9 @@ from ringwise.wire.replies import Value
 
 
 def planned(body: Callable[..., Value]) -> Handler:
-    """The parameters of `body` are its grammar (parser.py). It runs on a fiber (plan.py), and returns its reply."""
+    """Returns a handler that parses a command's arguments by the parameters of `body` (parser.py), runs `body` on a fiber
+    (plan.py), and replies with its result. `body` gets the call in place of a view.
+    """
     parse = Parser(body, None).parse
 
     def handler(call: Call) -> None:

@@ -31,7 +31,9 @@ def mutex_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
 
 
 def take_mutex(view: PlanView, key: bytes, mutex: int) -> Leave:
-    """It waits for the earlier commands of the connection, too, whose messages and writes come first."""
+    """Waits for the mutex that orders the messages of steps on the group of `key`, and returns the function that releases it.
+    It first waits for the earlier commands of the connection, whose messages and writes have to come first.
+    """
     call = view.call
     level = LOCAL_QUORUM if mutex == AMONG_LOCAL else QUORUM
     wait(partial(call.client.replies.after_earlier, call.batch, call.index))
@@ -44,14 +46,18 @@ def channels_of(published: Sequence[Request]) -> set[Channel]:
 
 
 class StepMutexes:
-    """Of one step. Groups are given by their names."""
+    """Holds the mutexes that one step across groups needs in order to publish: one for each group of keys that it uses.
+    Groups are given by their names.
+    """
 
     def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
-        """`groups`: some that it is likely to publish on."""
+        """Begins without any mutex. `groups` are those that the step is likely to use, whose mutexes `take_wanted` takes
+        first.
+        """
         self._node = view.node
         self._bucket = view.bucket
-        self._wanted = set(groups)  # before it takes any group
-        self._held: dict[bytes, Callable[[], None]] = {}  # with the call that ends each
+        self._wanted = set(groups)  # The step takes the mutexes of these groups before it runs.
+        self._held: dict[bytes, Callable[[], None]] = {}  # by group, the function that releases its mutex
         self._term = 0  # it grows when all are given up, so that a late grant is handed back
 
     @property
@@ -59,12 +65,16 @@ class StepMutexes:
         return bool(self._wanted) and not self._held
 
     def take_wanted(self) -> None:
-        """While the step holds no group."""
+        """Waits for the mutexes of the groups that the step is expected to use, in the order of their names. The step must
+        not have locked any group yet, or it could deadlock.
+        """
         for group in sorted(self._wanted):
             wait(partial(self._enter, [group], True))
 
     def take_rest(self, used: Collection[bytes]) -> bool:
-        """Returns whether the step has the mutexes of all groups of its run; otherwise it has to begin again."""
+        """Takes the missing mutexes of the groups that the run has used, and returns True. If another step holds one of them,
+        it releases all mutexes and returns False; the step then has to begin again.
+        """
         missing = sorted(group for group in used if group not in self._held)
         for at in range(0, len(missing), AT_ONCE):
             some = missing[at : at + AT_ONCE]
@@ -76,7 +86,9 @@ class StepMutexes:
         return True
 
     def leave(self, published: Sequence[Request] = ()) -> None:
-        """Ends all, as soon as the nodes of the subscribers have these messages."""
+        """Releases all mutexes that the step holds. If it has `published` messages, that happens as soon as the nodes of the
+        subscribers have them.
+        """
         ends = [*self._held.values()]
         self._held = {}
         self._term += 1
@@ -92,7 +104,9 @@ class StepMutexes:
             self._node.after(1, partial(self._end, ends[AT_ONCE:]))
 
     def _enter(self, groups: list[bytes], may_queue: bool, then: Callable[[], None]) -> None:
-        """Calls `then` once: when it has them all, or one is queued that must not be."""
+        """Asks for the mutexes of these groups, and calls `then` once, when all are held. Unless `may_queue`, it calls `then`
+        early if a request has to queue behind another step.
+        """
         term = self._term
         awaited = set(groups)
         calls = [then]

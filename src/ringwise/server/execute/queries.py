@@ -42,13 +42,21 @@ _LINE = msgpack.Decoder(list[bytes])
 
 
 def query(body: Callable[..., R]) -> Callable[..., R]:
-    """Its arguments are a view, a key and bytes. Nodes send its name, so that may not change (T6)."""
+    """Registers a function as a query, which an owner of a large collection can run for another node, and returns it
+    unchanged.
+
+    The function takes a view, a key and further bytes. Nodes send its name, so it must not be renamed (T6).
+    """
     _FUNCTIONS[body.__name__.encode()] = Function(body)
     return body
 
 
 def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> R | bytes:
-    """After `fetch_outlines`. Runs it here if that has found the whole record. Otherwise the result may be a ticket."""
+    """Runs the query `body` on a key that `fetch_outlines` has fetched, and returns the encoded result.
+
+    The query runs here if this node has the whole record. Otherwise an owner runs it, and the result may be a ticket for a
+    long reply that the owner keeps.
+    """
     if view.is_atomic and is_outline(view.read(key)):  # in a step across groups (R17)
         view.fetch([key])
     if not (isinstance(view, PlanView) and is_outline(view.read(key))):
@@ -60,14 +68,16 @@ def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes)
 
 
 def ask_owner(view: PlanView, key: bytes, line: Request, form: int = COMMAND) -> tuple[bool, bytes]:
-    """Returns whether the key exists, and the reply or its ticket."""
+    """Has an owner of the key run a read command or a query, and waits for it. Returns whether the key exists, and the
+    encoded reply, or a ticket with which a long reply is fetched.
+    """
     arguments = msgpack.encode(line), view.protocol, form
     outcome = view.outcome(partial(view.node.reads.at_owner.ask, key, arguments, view.call.level, bucket=view.bucket))
     return bool(outcome[0]), outcome[1:]
 
 
 class ForwardedQuery(Query, kw_only=True):
-    """At the owner."""
+    """Is a read of a large collection that another node has sent to this owner."""
 
     node: Node
     function: Function | None
@@ -94,6 +104,10 @@ class ForwardedQuery(Query, kw_only=True):
 
 
 class _Run(Struct, Sink, eq=False):
+    """Is the sink of the owner's read for a forwarded query. It runs the query on the record that is found, and passes the
+    reply on.
+    """
+
     _query: ForwardedQuery
     _key: bytes
     _bucket: Bucket
@@ -126,7 +140,9 @@ class _Run(Struct, Sink, eq=False):
         )
 
     def _answer(self, view: View) -> None:
-        """If a page is damaged, the sender asks another owner."""
+        """Runs the query on the view, and passes its outcome to the sink. A damaged page or an unexpected exception is
+        reported as a failure. After a damaged page, the sender asks another owner.
+        """
         try:
             outcome = view.node.long_steps.run(self._bucket.slot_of(self._key), self._outcome, view)
         except PageUnreadable as fault:

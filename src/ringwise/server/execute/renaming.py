@@ -32,7 +32,9 @@ CHANGES_AT_ONCE = 100  # a few milliseconds
 
 
 class Renaming(NamedTuple):
-    """Applies the later changes of a source collection to its copy."""
+    """Finishes the RENAME or MOVE of a collection that has been copied, by applying the later changes of the source to the
+    copy.
+    """
 
     view: PlanView
     role: str
@@ -42,7 +44,12 @@ class Renaming(NamedTuple):
     expiry_ms: int
 
     def end_large(self, copied: bytes) -> None:
-        """The changes follow in rounds, until so few have come meanwhile that the step which deletes the source can tell them."""
+        """Brings the target up to date with a large source, and deletes the source. `copied` is the source's record as it was
+        copied.
+
+        The changes follow in rounds, until so few have come meanwhile that the step which deletes the source can return them.
+        Raises OverLimit if that does not happen within `ROUNDS_MAX` rounds.
+        """
         view = self.view
         for _ in range(ROUNDS_MAX):
             if self._follows(later := view.read(self.source), copied):
@@ -58,7 +65,9 @@ class Renaming(NamedTuple):
             self.end(copied, unseen, has_all_gone)
 
     def _follows(self, later: bytes, copied: bytes) -> bool:
-        """Whether the members that a later read lacks were removed. It may be that of an owner which has missed them."""
+        """Returns whether the record `later` of the source succeeds the record `copied`, so that the members which it lacks
+        were really removed. It might instead come from an owner that has missed them.
+        """
         view = self.view
         if is_replaced(self.role, later, view.wall_ms):
             return False
@@ -69,13 +78,16 @@ class Renaming(NamedTuple):
         return before.isdisjoint(now) and view.call.level.r != 1 and not view.sloppy
 
     def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> None:
-        """`unseen`: a record with the last changes that the deletion of the source has found."""
+        """Applies to the target the last changes that the deletion of the source has found. `unseen` is a record with these
+        changes, and `copied` the record that the target already reflects. Unless `has_all_gone`, only the changes that take
+        something away are applied.
+        """
         last = self._in_worker(partial(versions.merge, copied, unseen))
         changes = changes_between(self.role, copied, last, self.view.wall_ms)
         self._put(changes if has_all_gone else filter(partial(takes_away, self.role), changes))
 
     def _put(self, changes: Iterator[Change]) -> None:
-        """These steps have no key events."""
+        """Applies the changes to the target, in steps of at most `CHANGES_AT_ONCE`. These steps announce no key events."""
         to = self.to
 
         def next_changes() -> list[Change]:

@@ -10,28 +10,32 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 V = TypeVar("V")
-# A record at a wall-clock time, seen as a type, as versions.fields; None: of another type.
+# A decoder, such as `versions.fields`, returns a record's value at a wall-clock time, or None if it has another type.
 Decoder = Callable[[bytes, int], V | None]
 
 
 class ReplyCache:
-    """Shared by all sessions of a node, and emptied at the end of the turn: a collection that stays also keeps its pages."""
+    """Keeps the last decoded record and the last reply of a turn, for all connections of a node. It is emptied at the end of
+    the turn, because a cached collection would keep its pages in memory.
+    """
 
     def __init__(self) -> None:
         self.flush()
 
     def flush(self) -> None:
-        """The turn ends."""
-        self.in_use = False  # in node.dirty
+        """Empties the cache. The node calls this at the end of a turn."""
+        self.in_use = False  # The cache is in `node.dirty`, and so will be flushed.
         self._record: bytes | None = None
         self._decoded: tuple[object, int] | None = None
         self._value: Any = None
-        self.answered: bytes | None = None  # the record
+        self.answered: bytes | None = None  # the record from which `reply` was made
         self.question: object = None  # all else that the reply depends on
         self.reply = b""
 
     def value(self, record: bytes, decoder: Decoder[V], wall_ms: int) -> V | None:
-        """The record, seen as a type; None if it is of another."""
+        """Returns `decoder(record, wall_ms)`, which is None if the record has another type. The result is reused if the
+        previous call of this turn had the same arguments.
+        """
         if not self.in_use:
             return decoder(record, wall_ms)
         if self._record is not record or self._decoded != (decoder, wall_ms):

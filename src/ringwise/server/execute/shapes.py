@@ -54,7 +54,9 @@ _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +
 
 @dataclass(eq=False)
 class ReadFunction(Function):
-    """A long one pauses. Its reply is still of one moment."""
+    """Is a command that only reads, and runs at its client's node once the records are there. A long one pauses for other
+    clients, but its reply still shows one moment.
+    """
 
     outlines: bool = False  # it needs no members of collections (core/data/merging/outline.py)
     fetches: bool = False  # it may get the outline of a collection that this node lacks, and fetches what it needs
@@ -83,7 +85,11 @@ class ReadFunction(Function):
 
 
 def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather] = Gather) -> Value:
-    """Equal reads of one key in one turn share their reply (B5)."""
+    """Fetches the keys of a read command, runs its function, counts hits and misses, and answers the call. Equal reads of one
+    key in one turn share their reply (B5).
+
+    Keys of one group are read in one step, and a large collection that this node lacks is read at an owner.
+    """
     call = view.call
     clients = view.call.client.clients
     keys = call.command.keys_of(call.arguments)
@@ -134,7 +140,9 @@ def _encoded_reply(view: PlanView, function: Function, values: Sequence[Any]) ->
 
 
 def _fetch_again(view: PlanView, fault: PageUnreadable, names: Names) -> None:
-    """S4: the reply has to be of the same states, because later commands of its connection may have changed the keys since."""
+    """Waits until a damaged page is repaired, and fetches the view's keys again (S4). Raises the fault's failure if a record
+    has changed, because the reply must not show what later commands of the connection have written.
+    """
     before = view.records
     if not view.call.command.only_reads:  # `fetch` would hold its keys, though later commands have begun
         raise fault.failure
@@ -160,7 +168,9 @@ def _count_miss(view: PlanView, key: bytes) -> None:
 
 
 def _send(call: Call, reply: bytes | Pieces) -> Value:
-    """A long reply is not joined with the others of its pipeline, which would copy them all at once."""
+    """Answers the call with an encoded reply, and returns `ANSWERED`. A long reply is written by itself in pieces, because
+    joining it with the other replies of its pipeline would copy them all at once.
+    """
     if isinstance(reply, Pieces) or len(reply) > JOINED_BYTES_MAX or reply[0] == _TICKET:
         LongReply(call, [reply]).send()
     else:
@@ -172,8 +182,9 @@ def _send(call: Call, reply: bytes | Pieces) -> Value:
 
 
 class Members(NamedTuple):
-    """Declares that a command ends with any number of members. With many, its step pauses for other clients (B6). Beyond
-    the limits of a transaction, it is several commands with some of them."""
+    """Declares that a command ends with any number of members. With many, its step pauses for other clients (B6). Beyond the
+    limits of a transaction, it runs as several commands, each with some of the members.
+    """
 
     width: int = 1  # words of each
     first: Callable[..., int] = lambda _view, *_values: 2  # the position of the first one
@@ -182,7 +193,9 @@ class Members(NamedTuple):
 
 @dataclass(eq=False)
 class StepFunction(Function):
-    """Its key is its first argument. It runs only when that is leased, so its parser should refuse a wrong line."""
+    """Is a command that reads and changes one key, its first argument, at an owner. It runs only once that key is leased, so
+    its parser should refuse a wrong line before.
+    """
 
     read_if: When | None = None  # with these arguments it changes nothing, and runs as a read
     splits: Members | None = None
@@ -232,7 +245,11 @@ class StepFunction(Function):
         return self._in_parts(view, members, first)
 
     def _in_parts(self, view: PlanView, members: Members, first: int) -> Value:
-        """Each part has a deadline of its own, and other clients may see the first members before the last ones are there."""
+        """Runs a command with very many members as several steps of `MEMBERS_AT_ONCE` members, and returns the combined
+        reply. `first` is the position of the first member in the line.
+
+        Each step has a deadline of its own, and other clients may see the first members before the last ones are there.
+        """
         line = view.arguments
         width = members.width
         total = 0
@@ -254,19 +271,20 @@ class StepFunction(Function):
 
 @dataclass(eq=False)
 class PlanFunction(Function):
-    """It uses the methods of the view that are for plans. The conditions get its parsed arguments."""
+    """Is a command that consists of several reads and steps, for which it uses the view's methods for plans. The fields say
+    when it can run in a simpler or an atomic way. Those that end in `_if` get its parsed arguments.
+    """
 
     step_if: When = never  # all of it is one step on its first key
     long_if: When = never  # it is on one key, and goes in parts unless it is in a MULTI
-    blind_if: When = never  # it sets or deletes without a look
-    apart_if: When = (
-        never  # it cannot be part of a step: it uses another bucket, or makes siblings. This gets the view, too
-    )
+    blind_if: When = never  # it sets or deletes without reading
+    # It cannot be part of a step, because it uses another bucket, or makes siblings. This condition gets the view, too.
+    apart_if: When = never
     reads: bool = False  # it begins with a read of its keys
     stores: bool = False  # it reads its other keys, and then changes the first one
     copies: bool = False  # as a store does, it may make a large copy, during which other steps pass it (V11)
     crosses: bool = False  # on keys of different groups, it is a step across them (R17)
-    moves: bool = False  # so it is, unless its keys lack a majority. Then it is several steps
+    moves: bool = False  # like `crosses`, but it is several steps if its keys lack a majority
     waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 
     def __post_init__(self) -> None:
@@ -326,7 +344,11 @@ class PlanFunction(Function):
         return self.body(view, *values)
 
     def _store_in_source(self, view: PlanView, key: bytes, others: list[bytes], values: Sequence[Any]) -> Value:
-        """SUNIONSTORE k k other is a step on `k`, or it would lose the changes between its read and its write."""
+        """Runs a command that stores its result in one of its own sources, such as `SUNIONSTORE k k other`. It fetches the
+        other keys, and then runs as one step on `key`, so that no change between its read and its write is lost.
+
+        If the other keys are too large to send with a step, it runs as an ordinary plan.
+        """
         view.fetch_outlines(others)
         if sum(map(whole_size_of, found := view.records.values())) <= BYTES_MAX and any(map(is_outline, found)):
             view.fetch(others)
@@ -356,7 +378,7 @@ def _across(view: PlanView, copies: bool = False) -> Value:
 
 
 class Deletion(PlanFunction):
-    """DEL of one key needs no plan: its call is the sink of the operation."""
+    """Is the command DEL. With one key it needs no plan: its call is the sink of the operation."""
 
     # hot path
 
@@ -371,7 +393,9 @@ class Deletion(PlanFunction):
 
 
 class _Declaration:
-    """The decorator for a shape. It may be given fields of that."""
+    """Is the decorator that declares the shape of a command, such as `@step`. Its optional keywords set the fields of that
+    shape.
+    """
 
     def __init__(self, shape: type[Function]) -> None:
         self._shape = shape

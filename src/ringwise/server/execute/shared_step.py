@@ -34,7 +34,9 @@ COMMANDS_MAX, SCRIPTS_MAX = 64, 16  # a few milliseconds
 
 
 class SharedStep(Sink):
-    """Of the first `count` of some requests. No update of their connection is under way."""
+    """Runs the first `count` of some pipelined commands as one step: as many as can share one. No update of their connection
+    may be under way.
+    """
 
     def __init__(self, client: Client, table: CommandTable, requests: Sequence[Request]) -> None:
         self._client = client
@@ -90,7 +92,9 @@ class SharedStep(Sink):
 
     @property
     def role(self) -> int:
-        """Returns that of the command which waits for most (connection/waves.py)."""
+        """Returns the highest role among the step's commands, which decides for which earlier writes of the connection the
+        step has to wait (connection/waves.py).
+        """
         return max(each.role for each in self._commands)
 
     def _fits(self, key: bytes, first: bytes) -> bool:
@@ -99,7 +103,9 @@ class SharedStep(Sink):
         return 0 < len(key) <= node.config.key_bytes_max and (key == first or is_beside)
 
     def begin(self, began_ms: float, done: Callable[[list[bytes] | None], None]) -> None:
-        """Its first command was taken up at `began_ms`. `done` gets the replies, or None if the step was refused."""
+        """Starts the step. `done` gets one reply for each command, or None if the step was refused and nothing was done.
+        `began_ms` is the time at which the first command was taken up.
+        """
         client = self._client
         node = self._client.node
         key = next(iter(self._keys))
@@ -150,7 +156,9 @@ class SharedStep(Sink):
 
 
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
-    """If the command behind that at `start` would have to wait for it."""
+    """Returns a step, not yet started, in which the commands from `requests[start]` on run together. Returns None unless the
+    next command would have to wait for that one, and at least two can share a step.
+    """
     # hot path
     node = client.node
     first = requests[start]
@@ -166,5 +174,7 @@ def shared_step(client: Client, table: CommandTable, requests: list[Request], st
 
 
 def _may_be_forwarded(node: Node) -> bool:
-    """In a grouped bucket, a step with a receipt holds back all commands behind it (R19)."""
+    """Returns whether a step in the node's grouped bucket may be forwarded to another owner. Such a step may need a receipt,
+    and then holds back all commands behind it (R19).
+    """
     return node.bucket.has_events or node.id not in node.topology.serving[node.bucket.slots[0]]

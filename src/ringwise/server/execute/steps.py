@@ -37,7 +37,12 @@ NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
 
 def run_step(view: PlanView, step: Lines) -> Result:
-    """Returns NOT_ONE if optional lines are not one step. For others, that is an error."""
+    """Runs command lines as one atomic step, waits for it, and returns its result. It tries their group first, and then runs
+    them across groups if they need that and `may_cross`.
+
+    If the lines cannot be one step, it returns `NOT_ONE` for optional lines, which have then not run, and raises a Failure
+    for others.
+    """
     if not step.crosses:
         try:
             result = (
@@ -53,14 +58,18 @@ def run_step(view: PlanView, step: Lines) -> Result:
 
 
 def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:
-    """The encoded reply to the command, or None if it has to run apart."""
+    """Runs the view's command as one step on the group of these keys, and returns its encoded reply. Returns None if the
+    command cannot be one step, and has not run.
+    """
     level = view.call.level
     result = _on_group(view, Lines([view.arguments], keys, level, not view.call.command.only_reads, True), level)
     return None if result is NOT_ONE else result.replies[0]
 
 
 def level_to_write(node: Node, key: bytes, level: Level) -> Level:
-    """For a script on the group of this key, whose client asks for `level`."""
+    """Returns the consistency level at which a script that may write runs on the group of `key`. That is the client's
+    `level`, raised to a majority of all owners, unless it is linearizable or the bucket's conditions are only ordered.
+    """
     # hot path
     if node.bucket.rules.conditions == "ordered" or level.linearizable:
         return level
@@ -137,7 +146,9 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
 
 
 def _may_run_apart(node: Node, key: bytes, level: Level, failure: Failure) -> bool:
-    """Of the lines of a step that has failed. R2: if no owner can be reached, fallback nodes may still serve single keys."""
+    """Returns whether the lines of a step that has failed may run one by one instead. They may if they cannot be one step. At
+    a sloppy level they also may if no owner can be reached, because fallback nodes still serve single keys (R2).
+    """
     owners = node.topology.serving[node.bucket.slot_of(key)]
     is_cut_off = node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
     return failure.code == NoStep.code or (level.sloppy and is_cut_off)

@@ -78,7 +78,7 @@ class _Unsent(Struct, gc=False):
 
 
 class _Distant(Struct, eq=False):
-    """A group that another node holds."""
+    """Is a group of keys whose leaseholder is another node."""
 
     name: bytes
     leaseholder: NodeId
@@ -88,10 +88,17 @@ class _Distant(Struct, eq=False):
 
 
 class UsedGroups:
-    """Those of one run. Its methods wait, and raise a Failure if the run cannot count."""
+    """Routes the *items* of one run of a transaction, which are command lines, reads and operations, to their participants,
+    and records which groups and keys they use.
+
+    An item runs in this node's own participant, on copies of records that were fetched from another leaseholder, or at that
+    leaseholder. The methods wait, and raise a Failure if the run has to be abandoned.
+    """
 
     def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool, mirrors: dict[bytes, bytes]) -> None:
-        """`mirrors` has those that earlier runs have made, by their keys, and gets the new ones."""
+        """Begins a run of the attempt. `mirrors` has this node's copies of large collections from earlier runs, by key, and
+        gets the new ones. Unless `writes_on_copies`, each write runs only at its leaseholder.
+        """
         self._mirrors = mirrors
         self._view = view
         self._node = view.node
@@ -107,7 +114,9 @@ class UsedGroups:
         self.until_ms = view.node.now.now_ms + RUN_TIMEOUTS * view.node.config.request_timeout_ms
 
     def prefetch(self, keys: Collection[bytes], with_copies: bool = True) -> None:
-        """To wait for them one by one would be slow."""
+        """Loads the records of these keys in one go, because waiting for them one by one would be slow. Keys whose
+        leaseholder is another node are fetched as copies, but only if `with_copies`.
+        """
         # hot path
         attempt = self._attempt
         records = self.copies.records
@@ -128,7 +137,9 @@ class UsedGroups:
                 records[key] = indexed_if_large(record)
 
     def place_of(self, keys: Sequence[bytes], writes: bool) -> ItemView | _Distant:
-        """Notes the use of some keys of one group. Returns the view of this node's part, if that has them."""
+        """Records that the run uses these keys of one group, and returns where their items run: the view of this node's own
+        participant, or the `_Distant` group of another node. Raises OverLimit beyond `GROUPS_MAX` groups.
+        """
         # hot path
         key = keys[0]
         groups = self.groups
@@ -151,7 +162,9 @@ class UsedGroups:
         return group
 
     def run(self, uses: Sequence[Use], on_copies: bool = True) -> list[bytes]:
-        """Returns the replies to some items, which depend on no reply among them."""
+        """Runs some items, and returns their replies in order. No item may depend on the reply to another. Unless
+        `on_copies`, an item for another node always runs at that node.
+        """
         replies = list[bytes]()
         due = dict[bytes, _Distant]()
         self.prefetch([key for keys, _, _ in uses for key in keys], on_copies)
@@ -171,7 +184,9 @@ class UsedGroups:
         return replies
 
     def send_later(self, group: _Distant, item: Item, replies: list[bytes]) -> None:
-        """Adds a place for its reply, which is filled when the run is prepared, or before."""
+        """Queues an item for the leaseholder of a group, and appends an empty placeholder to `replies`. The real reply
+        replaces it when the run is prepared, or earlier.
+        """
         # hot path
         group.is_on_copies = False
         group.unsent.append(_Unsent(item, 0, replies, len(replies)))
@@ -181,7 +196,9 @@ class UsedGroups:
         return group.is_on_copies and None not in map(self.copies.records.get, keys)
 
     def read(self, keys: Sequence[bytes], is_whole: bool) -> dict[bytes, bytes]:
-        """Their records, with the changes so far. Unless `is_whole`, a large collection at another node is an outline."""
+        """Returns the records of these keys, by key, with the changes that the run has made so far. Unless `is_whole`, a
+        large collection at another node comes as an outline, without its members.
+        """
         self.prefetch(keys)
         found = {}
         asked = []
@@ -201,7 +218,11 @@ class UsedGroups:
         return found
 
     def _whole(self, key: bytes, outline: bytes) -> bytes:
-        """This node makes a mirror of the collection (V4). Only the leaseholder has one that the run has changed."""
+        """Returns the whole record of a large collection of which the leaseholder has sent only this outline.
+
+        It reads or updates a local copy, the *mirror* (V4). If that differs from the outline, it raises Conflict, or asks the
+        leaseholder for the whole record, as it must after the run has changed the collection.
+        """
         began_ms = self._node.now.now_ms
         record = self._mirror_after_changes(key)
         if record is None or context_of(record) != context_of(outline):
@@ -219,8 +240,10 @@ class UsedGroups:
         return beside_the_loop(partial(indexed_if_large, value_in(reply)))
 
     def _mirror_after_changes(self, key: bytes) -> bytes | None:
-        """Returns the mirror of an earlier run with the leaseholder's later changes, or None. An owner has its own record
-        instead."""
+        """Returns the local copy of a large collection from an earlier run, brought up to date with the leaseholder's later
+        changes. Returns None if there is no such copy, if it cannot be updated, or if this node is an owner and has its own
+        record.
+        """
         node = self._node
         bucket = self._view.bucket
         slot = bucket.slot_of(key)
@@ -240,7 +263,9 @@ class UsedGroups:
         return self._attempt.ask(orders)
 
     def _orders(self, groups: Collection[_Distant], is_last: bool = False) -> Orders:
-        """The last ones name all keys that were used."""
+        """Returns the orders that carry the unsent items of these groups, by leaseholder. With `is_last`, they name all keys
+        that the run has used. Items that have only read copies are dropped, since they need not run again.
+        """
         # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):
@@ -282,11 +307,15 @@ class UsedGroups:
         return dict.fromkeys([*own, *[key for group in self._distant.values() for key in group.keys]])
 
     def found_keys(self) -> set[bytes]:
-        """Returns those whose records the leaseholders have fixed. This node's clock has passed that of their last steps."""
+        """Returns the keys whose records the run has got from their leaseholders so far. This node's clock has passed the
+        time of the last step on each of them.
+        """
         return {*self.copies.records, *(self._attempt.own.copies.rows if self._attempt.own else ())}
 
     def has_existed(self, key: bytes) -> bool | None:
-        """Says whether it did before the run, or None unless this node has seen a record that was checked."""
+        """Returns whether the key existed before the run. Returns None if that is unknown, because the key is linearizable,
+        or this node has no record of it that the transaction checks.
+        """
         own = self._attempt.own
         group = self._distant.get(self._group_of(key))
         record = self.copies.records.get(key)
@@ -308,7 +337,9 @@ def check_limits(replies: Iterable[bytes]) -> None:
 
 
 def value_in(reply: bytes) -> bytes:
-    """Of an item that is no line."""
+    """Returns the value in the reply to an item that is a read or an operation, rather than a command line. Raises
+    CommandError if the reply is an error.
+    """
     if not reply.startswith(VALUE):
         raise CommandError(reply[1:-2].decode(errors="replace"))
     return reply[1:]

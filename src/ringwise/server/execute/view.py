@@ -45,7 +45,12 @@ NO_RECORDS: Mapping[bytes, bytes] = {}
 
 
 class View(Struct, eq=False):
-    """Of records that were read. The views of steps add `apply`."""
+    """Is what a command sees of its keys. This base class reads records that were fetched before, and the views of steps add
+    `apply`.
+
+    The methods for plans are written here as they work inside a step. `PlanView` (plan.py) overrides them for a command that
+    runs at its client's node.
+    """
 
     node: Node
     arguments: Request  # of the command, as they came
@@ -67,12 +72,14 @@ class View(Struct, eq=False):
 
     @property
     def sloppy(self) -> bool:
-        """Whether a fallback node has counted (R2)."""
+        """Returns whether a fallback node has counted towards the consistency level, in place of an owner (R2)."""
         return False
 
     @property
     def is_by_itself(self) -> bool:
-        """Whether the command shares no step with others, which could change what it has read or made."""
+        """Returns whether the command is alone in its step, so that no other command of that step can change what it has read
+        or made.
+        """
         return True
 
     @property
@@ -82,15 +89,21 @@ class View(Struct, eq=False):
     # -- reads
 
     def read(self, key: bytes) -> bytes:
-        """The record. A key that is empty or too long is absent, as it would be in Redis."""
+        """Returns the record of a key, or b"" if it has none. A key that is empty or too long is absent, as it would be in
+        Redis.
+        """
         return self.records[key]
 
     def visible(self, key: bytes) -> Sibling | None:
-        """What the key shows, of any type. A large string has no value here."""
+        """Returns the version of the key that clients see, whatever its type, or None if the key is absent or has expired.
+        For a large string, the version lacks the value.
+        """
         return versions.visible_version(head_of(self.read(key)), self.wall_ms)
 
     def string(self, key: bytes) -> bytes | None:
-        """This and the following raise WrongType."""
+        """Returns the string that the key holds, or None if the key is absent. Raises WrongType for a key of another type, as
+        `members`, `fields` and `scores` do.
+        """
         return versions.value_of(self.read(key), self.wall_ms)
 
     def members(self, key: bytes) -> Collection[bytes]:
@@ -115,47 +128,62 @@ class View(Struct, eq=False):
     def apply(
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
-        """Changes a key by a function of core/operations."""
+        """Changes a key by calling `operation`, a function of core/operations, on its working copy, and returns the
+        operation's result. Only the views of steps implement this.
+        """
         raise AssertionError("only a step changes a key at once")
 
     def error_reply(self, failure: Failure) -> bytes:
-        """The encoded reply to a command that has failed."""
+        """Returns the encoded error reply for a command that has failed."""
         return error(failure.reply())
 
     def long_reply(self, reply: Pieces) -> bytes:
-        """The encoded reply, or its ticket. It may pause (B6), and raises OverLimit."""
+        """Returns a reply that comes in pieces as one encoded string; a subclass may return a ticket for its pieces instead.
+        It may pause for other clients (B6), and raises OverLimit if the reply is too long.
+        """
         return joined(reply)
 
-    # -- for plans. Here is what they do in a step. plan.py has them for the node of the client
+    # -- for plans
 
     def fetch(self, keys: Sequence[bytes]) -> None:
-        """Afterwards, these keys can be read."""
+        """Makes these keys available to `read`. In a step they are available already, so this base method does nothing."""
 
     def fetch_outlines(self, keys: Sequence[bytes]) -> None:
-        """The same, but of a large collection that this node lacks it gets only the outline (core/data/merging/outline.py)."""
+        """Makes these keys available to `read`, as `fetch` does. Of a large collection that this node lacks, it may get only
+        the outline, which has no members (core/data/merging/outline.py).
+        """
         return self.fetch(keys)
 
     def at_length(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """For work on what was read, which may pause (B6), or wait for a page (B4). A brief step has no fiber for that."""
+        """Calls `work(*arguments)` and returns its result, in such a way that long work can pause for other clients (B6), or
+        wait for a page from disk (B4). A brief step has no fiber, and calls the function directly.
+        """
         return self.node.slices.run(work, *arguments) if type(current()) is Fiber else work(*arguments)
 
     def pause(self) -> None:
-        """Lets other clients be served."""
+        """Pauses the command, so that other clients are served."""
         pause()
 
     def stage(self, unstaged: Unstaged) -> None:
-        """V11: the leaseholder of a group lets other steps pass while it makes a large copy."""
+        """Has a large copy built at the owners of its target (V11). In a step on one group, it raises `unstaged`: the
+        leaseholder then builds the copy, and lets other steps pass meanwhile.
+        """
         raise unstaged
 
     def exclude(self, key: bytes, lasts: bool = False) -> None:
-        """Until this command ends, it keeps away the others that exclude each other on this key. Unless it `lasts`, that
-        ends after a request timeout."""
+        """Takes the mutex of a key until this command ends, so that other commands that take it have to wait. Unless it
+        `lasts`, the mutex ends after a request timeout. A step needs no mutex, so this base method does nothing.
+        """
 
     def insist(self) -> None:
-        """Lets the rest of a move run even if its client gives up (R22), because its first half has been written."""
+        """Lets the rest of a move run even if its client gives up (R22), because its first half has been written. In a step,
+        it does nothing.
+        """
 
     def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
-        """A step of one operation that replies (core/operations/table.py)."""
+        """Applies one operation to a key as a step, and returns the operation's result. The operation has to be one of those
+        that reply (core/operations/table.py).
+        """
         return self.apply(key, operation, *given)
 
     def send(
@@ -166,30 +194,35 @@ class View(Struct, eq=False):
         to: Node | None = None,
         agreed: bool = False,
     ) -> tuple[bytes, bytes]:
-        """A step of any other operation. Returns the records before and after it. `to` has another bucket. `agreed`: it rests on
-        a condition that has to hold in a partition too (R7)."""
+        """Applies one operation to a key as a step, and returns the key's records before and after it.
+
+        `to` selects another bucket. `agreed` says that the change rests on a condition that has to hold in a partition, too
+        (R7).
+        """
         before = self.read(key)
         self.apply(key, operation, *given)
         return before, self.read(key)
 
     def write(self, key: bytes, write: Write) -> bytes:
-        """Returns the record that it leaves."""
+        """Applies a write to a key, and returns the key's record afterwards."""
         step = step_of(write)
         return self.send(key, OPERATIONS[step.name], *step.arguments())[1]
 
     def delete(self, keys: Sequence[bytes]) -> int:
-        """Returns how many there were."""
+        """Deletes these keys, and returns how many of them existed."""
         return sum([self.apply(key, strings.delete) for key in keys])
 
     def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Value:
-        """Ends a command with OK. Plain values need no read."""
+        """Sets each key to its string value without reading it, and returns the command's reply, OK. It has to be the last
+        thing that a command does.
+        """
         for key, value in values.items():
             self.apply(key, strings.set_, value, expiry_ms)
         return DONE
 
 
 class ReadView(View):
-    """Of a read outside any step, whose client can take its reply in pieces."""
+    """Is the view of a read outside any step, whose client can take a long reply in pieces."""
 
     is_sloppy: bool
 

@@ -23,7 +23,7 @@ KEYS_BYTES_MAX = 32 * 1024 * 1024
 
 @dataclass
 class Walk:
-    """The pages from `cursor` to `end`."""
+    """Reads the keys of a bucket from the whole cluster, page by page, from `cursor` to `end`."""
 
     call: Call
     cursor: int = 0
@@ -35,11 +35,16 @@ class Walk:
 
     @property
     def names_max(self) -> int:
-        """Returns how many keys the next page can look at within its turn."""
+        """Returns how many keys the next page can examine within one turn of the event loop."""
         return PAGE_NAMES * (SPARSE_PAGES if self.is_sparse else 1)
 
     def page(self, names: int = 0, names_only: bool = True) -> Page | None:
-        """The next one, or None after the last. Each but the first of a command is read in a turn of its own."""
+        """Reads and returns the next page of keys, or None after the last page. It examines `names` keys, or `names_max` by
+        default.
+
+        The first page of a command holds back the connection's later commands. Each further page is read in a turn of its
+        own.
+        """
         call = self.call
         if self.is_over:
             return None

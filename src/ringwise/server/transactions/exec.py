@@ -43,7 +43,11 @@ REFUSED_ALONE = b"-ERR this command was refused, but others of its batch may hav
 
 
 class Transaction(ReplySink):
-    """The reply slots of the commands of a MULTI. Its methods run on fibers."""
+    """Runs the commands of a MULTI at EXEC, and collects their replies. Its methods run on fibers.
+
+    The commands run as one atomic step if they can. Otherwise they are cut into *pieces*, each of which is atomic if it can
+    be.
+    """
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
         self.client = call.client
@@ -51,9 +55,8 @@ class Transaction(ReplySink):
         self.replies: list[bytes | None] = [None] * len(commands)
         self._began_ms = call.client.now.now_ms
         self._call, self._size = call, 0  # The size is that of the replies, in bytes.
-        self._under_way: dict[
-            int, tuple[Sequence[int], Work]
-        ] = {}  # Each has the slots for its reply, and what follows.
+        # Each running piece has the slots for its reply here, and the callback for its end.
+        self._under_way: dict[int, tuple[Sequence[int], Work]] = {}
         self._begun = 0  # So many commands have begun since other connections were last served.
 
     def run(self, view: PlanView, watch: Watch | None) -> Value:
@@ -69,7 +72,9 @@ class Transaction(ReplySink):
         return Encoded(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
 
     def _complete(self, positions: Sequence[int], known: Known) -> None:
-        """Takes the replies of a transaction, and runs its other commands one after another."""
+        """Stores the `known` replies of the commands at these positions, and runs those that have no reply yet, one after
+        another. `known` is indexed by a command's place in `positions`.
+        """
         # hot path
         for number, at in enumerate(positions):
             if type(reply := known.get(number)) is bytes:
@@ -98,7 +103,9 @@ class Transaction(ReplySink):
         wait_for_each(lambda at, then: self._begin(pieces[at], then), range(len(pieces)), len(pieces))
 
     def _begin(self, positions: list[int], then: Work) -> None:
-        """A piece of several commands has a call of its own, with a negative index."""
+        """Starts the piece that consists of the commands at these positions, and calls `then` when it is answered. A piece of
+        several commands gets a call of its own, with a negative index.
+        """
         client = self.client
         call = self._call
         if len(positions) == 1:
@@ -122,7 +129,9 @@ class Transaction(ReplySink):
         return self.client.permit.patience.has_given_up(self._began_ms)
 
     def fill(self, index: int, reply: bytes) -> None:
-        """If a piece fails, that is the reply to each of its commands."""
+        """Stores the reply to a piece that was under way, and lets the transaction go on. If a piece of several commands has
+        failed, each of them gets the error.
+        """
         positions, then = self._under_way.pop(index)
         for at in positions:
             self._keep(at, reply)

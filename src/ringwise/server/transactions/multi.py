@@ -24,7 +24,9 @@ IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 def queue_up(
     client: Client, table: CommandTable, queue: CommandQueue, arguments: Request, batch: ReplyBatch, index: int
 ) -> bool:
-    """Queues a command and says so to the client; False if the command is one that runs at once."""
+    """Adds a command to the open MULTI, answers QUEUED, and returns True. A command that cannot be queued gets its error
+    instead, and makes EXEC fail. Returns False, and does nothing, for a command that runs at once, such as EXEC.
+    """
     command = table.find(arguments[0])
     if command is not None and command.name in IMMEDIATE:
         return False
@@ -44,7 +46,9 @@ def queue_up(
 
 
 def _check(client: Client, table: CommandTable, arguments: Request) -> None:
-    """Raises Failure if it is certain already that the command cannot run."""
+    """Raises a Failure if a command cannot be queued in a MULTI: the command or its subcommand is unknown, has a wrong number
+    of arguments, or is HELLO. It also checks the command inside RW.AT.
+    """
     command = table.find(arguments[0])
     if command is None or not command.accepts(len(arguments)):
         raise misfit(client, command, arguments)

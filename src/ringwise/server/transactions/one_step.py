@@ -41,7 +41,7 @@ NOT_ONE_STEP = (
     "Transaction discarded because after WATCH it must be atomic: no SELECT or command on a whole bucket, "
     "no command with a CONTEXT but without IFCURRENT, and on the cluster port all keys with one {hashtag}"
 )
-UNTIMED_MAX = 8  # commands that it takes without a look at the clock
+UNTIMED_MAX = 8  # So many commands are added without checking the time slice.
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
 Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so far, by position
@@ -55,22 +55,25 @@ class Cut(Exception):
 
 
 class OneStep:
-    """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
-    step, and messages leave as soon as it is stored."""
+    """Runs the commands of a MULTI that are on keys as one atomic step. TIME is part of the step, and messages are published
+    as soon as the step is stored. Other commands, such as PING, are left for the caller to run afterwards.
+    """
 
     def __init__(self, call: Call, watch: Watch | None, commands: Sequence[Request], is_all: bool) -> None:
-        """It may pause. Unless it `is_all` of a MULTI, it stays within its group."""
+        """Examines the commands, and works out their keys, groups and consistency level. With many commands, it pauses for
+        other clients. `is_all` is False for a piece of a MULTI that was cut; a piece stays within one group.
+        """
         self._call = call
         self._watch = watch
         self._commands = commands
-        self._must_be_one = watch is not None or call.node.bucket.rules.atomic  # It does so at any level and size.
+        self._must_be_one = watch is not None or call.node.bucket.rules.atomic  # It is atomic at any level and size.
         self._may_cross = may_cross(call.client) if watch else is_all and not call.node.bucket.grouped
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
         self._level = call.client.level  # of the next command
         self._lines: dict[int, Request] = {}  # by position
-        self._messages: dict[int, Request] = {}  # likewise, PUBLISH and SPUBLISH
+        self._messages: dict[int, Request] = {}  # PUBLISH and SPUBLISH, by position
         self._barrier_at = len(commands)  # the first SUBSCRIBE, WAIT or the like. No later message overtakes it
         self._replies: dict[int, bytes | Callable[[], bytes]] = {}
         self._limit: OverLimit | None = None  # that a script or a message meets before the step begins
@@ -91,7 +94,7 @@ class OneStep:
         self._needs = _Needs(call, on_keys, self._common_level())
 
     def _add(self, position: int, line: Request) -> bool:
-        """Takes the next command. Returns whether they can still be one step."""
+        """Adds the command at this position of the MULTI, and returns whether the commands can still be one step."""
         client = self._call.client
         table = self._call.table
         if position >= UNTIMED_MAX:
@@ -127,7 +130,9 @@ class OneStep:
         return True
 
     def _with_text(self, function: Function, line: Request) -> Request:
-        """SCRIPT LOAD runs after the step, so a script that an earlier line loads is taken as if it came with EVAL."""
+        """Returns the call of a script as a line that carries the script's text, so that any owner can run it. A script that
+        an earlier line of the MULTI loads is taken as if it came with EVAL, because SCRIPT LOAD runs only after the step.
+        """
         assert isinstance(function, ScriptFunction)
         if function.by_digest and (text := self._loaded.get(line[1].lower())) is not None:
             function = scripts.eval_
@@ -165,7 +170,11 @@ class OneStep:
         return not ends_stage(self._call.table.innermost(line)[0] or command)
 
     def run(self, view: PlanView) -> Known | None:
-        """Returns the replies of the commands that have run, or None if a watched key has changed. Raises a Failure or Cut."""
+        """Runs the transaction, and returns the replies by position, or None if a watched key has changed. A command without
+        a reply has not run, and is left to the caller.
+
+        Raises Cut if the commands have to run in pieces, and a Failure if the transaction fails.
+        """
         node = self._call.node
         watch = self._watch
         lines = self._lines
@@ -185,9 +194,8 @@ class OneStep:
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             return self._read(view, keys[0], level, needs.names)
-        if needs.is_apart or (
-            node.bucket.merge and needs.reads and not watch
-        ):  # That function runs outside the event loop.
+        # A bucket's merge function runs outside the event loop, and so not within a step.
+        if needs.is_apart or (node.bucket.merge and needs.reads and not watch):
             raise self._obstacle("a command cannot be in a transaction")
         was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
         if watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
@@ -198,7 +206,7 @@ class OneStep:
         return self._run_step(view, keys, level)
 
     def _check(self) -> None:
-        """Raises what keeps the commands from being one transaction, as far as that is known before they run."""
+        """Raises Cut or a Failure if it is already known, before the commands run, that they cannot be one transaction."""
         node = self._call.node
         watch = self._watch
         if not self.is_whole or (watch and watch.bucket is not node.bucket):
@@ -268,7 +276,9 @@ class OneStep:
         return self._replies if result.fingerprints == watched else None
 
     def _run_alone(self, view: PlanView, key: bytes) -> Known:
-        """Runs one read with messages. Unlike a step, it does not wait for an owner that hangs."""
+        """Runs a transaction that has one read and some messages, and returns the replies by position. The read runs as an
+        ordinary command under the mutex for publishing, because unlike a step, that does not wait for an owner that hangs.
+        """
         call = self._call
         (line,) = self._lines.values()
         (level,) = self._levels.values()
@@ -292,7 +302,11 @@ class OneStep:
             self._call.client.clients.hits += len(self._gets) - misses
 
     def _finished(self, result: Result) -> dict[int, bytes | Callable[[], bytes]]:
-        """Sends the messages in their order, while other publishers are excluded. Returns the replies by position."""
+        """Publishes the messages of a stored step in their order, and returns the replies by position. The caller holds the
+        mutex that keeps other publishers out.
+
+        Behind a barrier, such as SUBSCRIBE, the reply is a function that publishes when it is called.
+        """
         call = self._call
         positions = list(self._lines)
         parts = {positions[at]: partial(_finish, call, result, at) for at in compress(count(), result.later)}
@@ -302,7 +316,9 @@ class OneStep:
 
 
 class _Needs:
-    """What the commands declare, together."""
+    """Sums up what the commands of a transaction declare: the level and the members that they need, and whether any has a
+    condition, reads first, or cannot be in a step.
+    """
 
     is_conditional = reads = is_apart = False
 
@@ -346,7 +362,9 @@ class _OneReply(ReplySink):
 
 
 def _reply_to_read(view: View, function: Function | None) -> bytes:
-    """It may pause."""
+    """Runs a read command on the records in the view, and returns its encoded reply, or an error if a page is damaged. It may
+    pause for other clients.
+    """
     try:
         return view.at_length(reply_to, view, function)
     except PageUnreadable as fault:
@@ -354,7 +372,7 @@ def _reply_to_read(view: View, function: Function | None) -> bytes:
 
 
 def _finish(call: Call, result: Result, at: int) -> bytes:
-    """Sends the messages of a line of a stored step, and returns the reply to that line."""
+    """Publishes the messages that line number `at` of a stored step has left, and returns the reply to that line."""
     for line in result.later[at]:
         call.run_unheard(line)
     return result.replies[at]

@@ -32,6 +32,10 @@ Wave = list[list[int]]  # Each piece is the positions of its commands.
 
 
 class _Piece(Struct, eq=False, gc=False):
+    """Is some commands of a MULTI that run together. It keeps the positions of its first and last writes of each kind, by
+    which pieces are ordered.
+    """
+
     round: int  # It is later than that of the pieces with which it shares a group.
     positions: list[int]
     first_store: float = inf  # This and the following are positions.
@@ -41,7 +45,12 @@ class _Piece(Struct, eq=False, gc=False):
     stored: set[bytes] = set()
 
     def note(self, role: int, at: int, keys: list[bytes]) -> None:
-        """A deletion that further writes follow releases nothing, and nobody needs a value that its piece deletes."""
+        """Records that the command at position `at` is a write with this role (connection/waves.py), for the ordering of
+        pieces.
+
+        A deletion that further writes of the piece follow releases nothing, and so waits for nothing. Nobody has to wait for
+        a stored value that the piece deletes again.
+        """
         if role == DELETES:
             self.stored.difference_update(keys)
             self.last_deletion, self.first_store = at, self.first_store if self.stored else inf
@@ -56,7 +65,9 @@ class _Piece(Struct, eq=False, gc=False):
 
 
 def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
-    """Each piece comes as soon as it waits for no other. If some wait for each other, the first store goes ahead."""
+    """Yields the pieces in waves that run one after another. Each piece is in the first wave in which it waits for no other
+    piece. If some wait for each other, the one with the earliest store goes ahead.
+    """
     stores = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_store"))))
     writes = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_write"))))
     behind_stores = sorted(pieces, key=attrgetter("last_handover"))[::-1]
@@ -88,20 +99,24 @@ def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
 
 
 def ends_stage(command: Command) -> bool:
-    """Says of a command without keys whether no transaction can reach across it."""
+    """Returns whether a command without keys divides a MULTI, so that no transaction can contain commands from both sides of
+    it. It does if it concerns all keys, as FLUSHDB does, or changes the meaning of later commands, as SELECT does.
+    """
     concerns_keys = command.barrier and command.group != "pubsub" and command.name != "wait"
     return concerns_keys or command.name in CHANGE_THE_MEANING
 
 
 class Stage:
-    """The commands from `start` up to one that concerns all keys, or changes the meaning of later ones. It may pause."""
+    """Cuts a stretch of a MULTI into pieces. The stretch runs from `start` through the first command that concerns all keys,
+    or changes the meaning of later commands. The constructor may pause for other clients.
+    """
 
     def __init__(self, call: Call, commands: Sequence[Request], start: int) -> None:
         self._call = call
         self._bucket = call.client.node.bucket
         self._pieces: list[_Piece] = []
-        self._open: dict[bytes, _Piece] = {}  # The key is the name of a group, as in the next.
-        self._closed: dict[bytes, _Piece] = {}
+        self._open: dict[bytes, _Piece] = {}  # by group, the piece that further commands may join
+        self._closed: dict[bytes, _Piece] = {}  # by group, the last piece that no command may join
         self._without_keys: list[int] = []
         self._first_round = self._last_round = 0
         for self.end in range(start + 1, len(commands) + 1):
@@ -118,7 +133,9 @@ class Stage:
         return [sorted(piece.positions for piece in wave) for wave in paced(waves)]
 
     def _add(self, at: int, whole_line: Request) -> bool:
-        """Returns whether the stage goes on."""
+        """Puts the command at position `at` into the open piece of its group, or into a new piece. A command without keys is
+        set aside to run afterwards. Returns False if the command ends the stage.
+        """
         command, line = self._call.table.innermost(whole_line)
         assert command is not None, "or it would not have been queued"
         function = command.handler if isinstance(command.handler, Function) else None
@@ -145,7 +162,9 @@ class Stage:
         return True
 
     def _new_piece(self, at: int, names: set[bytes], is_script: bool) -> _Piece:
-        """A script may use any key, and may publish."""
+        """Begins and returns a new piece for the command at position `at`, which runs after the earlier pieces on the groups
+        `names`. A script gets a round of its own after all earlier commands, because it may use any key, and may publish.
+        """
         earlier = [*filter(None, [self._open.pop(name, None) or self._closed.get(name) for name in names])]
         if is_script:
             self._place_keyless()
