@@ -26,7 +26,7 @@ CACHED_AT_ONCE = 64  # pages: a fraction of a millisecond
 
 
 class Staging(NamedTuple):
-    """Asks for the pages of an unpublished state to be stored."""
+    """A request to store the pages of a collection that is still being built, and that no head names yet."""
 
     key: bytes  # the storage key of its head
     trees: Sequence[Tree]
@@ -34,7 +34,10 @@ class Staging(NamedTuple):
 
 
 class PageFlush:
-    """A flush that is tried again writes the same rows."""
+    """Turns the large collections of one flush into heads and pages, and deletes the pages that nobody needs any more.
+
+    A flush that is tried again writes the same rows.
+    """
 
     def __init__(
         self,
@@ -49,9 +52,12 @@ class PageFlush:
         may_page: bool,
         on_stored: Callable[[int, bytes], None],
     ) -> None:
-        """`paged`: the row keys whose records have pages or replace one that had, with their slots. `damaged`: the same
-        for records that were lost with a page, also if they are replaced by now. `on_stored` gets the slot and
-        the row key of each collection whose pages are stored."""
+        """Sets up the flush of the large collections in the frozen `tables`.
+
+        `paged` has the slot of each row key whose record has pages, or replaces a record that had some. `damaged` has the
+        slot of each row key whose record was lost with a page, even if it is replaced by now. `on_stored` is called with the
+        slot and the row key of each collection whose pages are stored.
+        """
         self._on_stored = on_stored
         self._tables = tables
         self._reader = reader
@@ -62,12 +68,15 @@ class PageFlush:
         self._damaged = damaged
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
         self._stagings = stagings
-        self._staged: list[StagingWriter | PageUnreadable] = []  # in their order
-        self._lost_before = frozenset(reader.lost)  # the tables lack these
+        self._staged: list[StagingWriter | PageUnreadable] = []  # the result of each staging, in their order
+        self._lost_before = frozenset(reader.lost)  # storage keys of lost records, which the tables lack
         self.lost: list[tuple[int, bytes]] = []  # (slot, row key) of the records that have needed a damaged page
 
     def add_ingested(self, pages: Iterable[IngestedPages]) -> None:
-        """Puts pages on the free list that this flush writes with the ingested rows. The flush of their head takes them off."""
+        """Puts pages that this flush writes with the ingested rows on the free list, because no head names them yet.
+
+        The flush that stores their head takes them off the list.
+        """
         for prefix, numbers, fork in pages:
             self._free_list.add(prefix, PageSet.of_range(numbers), fork)
             self._free_list.renew(prefix)
@@ -92,9 +101,10 @@ class PageFlush:
         writer.free_pages(was_lost=writer.record is LOST or row_key in self._damaged)
 
     def prepare_small_changes(self) -> Iterator[None]:
-        """Runs on the event loop, one collection in each step, and leaves the others to `prepare`. It raises the same errors.
+        """Computes the rows of the collections with small changes on the event loop, and yields after each collection.
 
-        A worker would compute without pauses, and the loop would have to win the interpreter lock back after each system call.
+        It leaves large changes, and those that need the disk, to `prepare`. A worker would compute without pauses, and the
+        loop would have to win the interpreter lock back after each system call. Raises ReadFailed and PageUnreadable.
         """
         for row_key, slot in () if self._reader.unfinished else self._unprepared.copy().items():
             if self._is_small_change(row_key, slot):
@@ -104,7 +114,9 @@ class PageFlush:
             yield
 
     def _is_small_change(self, row_key: bytes, slot: int) -> bool:
-        """Says whether the record differs from its stored head in only a few pages."""
+        """Returns whether the row's collection differs from its stored state in so few pages that the event loop can prepare
+        it.
+        """
         key = storage_key(slot, row_key)
         record = self._tables[slot].get(row_key, b"")
         if (stored := snapshot_in(record)) is None or key in self._lost_before or not self._may_have_pages(key):
@@ -112,7 +124,10 @@ class PageFlush:
         return stored.key == key and stored.is_stored_head and memory_size_of(record) <= PREPARED_ON_LOOP
 
     def prepare(self) -> None:
-        """Runs in a worker. Raises ReadFailed and PageUnreadable."""
+        """Computes the heads and pages of all remaining collections, and the pages of those that are still being built.
+
+        It runs in a worker. Raises ReadFailed and PageUnreadable.
+        """
         self._free_list.reserve(filter(is_page, self._reader.unfinished))
         while self._unprepared:
             self._prepare(*next(reversed(self._unprepared.items())))
@@ -131,13 +146,15 @@ class PageFlush:
         return key in self._writers
 
     def row_of(self, key: bytes, record: bytes) -> bytes:
-        """What the engine gets for a record that the store does not keep as bytes."""
+        """Returns the bytes that the engine stores for a decoded record: its prepared row, or else the whole record as one
+        row.
+        """
         if key in self._writers:
             return self._writers[key][2].row
         return as_one_row(record, self._may_have_pages(key) and snapshot_in(record) is None)
 
     def merged_with(self, runs: Iterator[Pairs]) -> Iterator[Pairs]:
-        """Ascending runs of records, with runs of pages in their places."""
+        """Yields the ascending runs of records, with this flush's rows of pages inserted in the order of the storage keys."""
         pages = self._page_rows()
         page = next(pages, None)
         for run in chain(runs, [None]):
@@ -154,7 +171,7 @@ class PageFlush:
                 yield run
 
     def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Those that are written, those that are deleted, and the heads of lost records, ascending."""
+        """Returns this flush's further rows in ascending order: new pages, deletions of pages, and the heads of lost records."""
         deleted = merge(*[each.storage_keys() for each in self._free_list.deleted])  # a page may be there twice
         staged = [each.pages for each in self._staged if isinstance(each, StagingWriter)]
         new = chain.from_iterable(sorted(staged + [writer.pages for _, _, writer in self._writers.values()]))
@@ -169,7 +186,11 @@ class PageFlush:
         return self._free_list.rows()
 
     def commit(self) -> Iterator[None]:
-        """The engine has all rows. Step by step, the written pages move from the frozen memtable to their cache."""
+        """Updates memory after the engine has stored the flush, and yields after each short step.
+
+        It commits the free list, moves the written pages from the frozen memtable to the page cache, and calls back those who
+        have asked to stage pages.
+        """
         self._free_list.commit()
         self._reader.unfinished = {}
         cache = self._reader.cache

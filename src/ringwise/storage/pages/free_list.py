@@ -23,7 +23,7 @@ from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import Fork, StoredSnapshot
 
 KEY = SUMMARY_KEYS + b"a\0\0\0"
-PAGE_BYTES = 4096  # on the disk, about
+PAGE_BYTES = 4096  # about the size of a page on the disk
 KEPT_MS_MAX = 3_600_000.0  # no request takes so long, and a state that was forgotten somewhere must not fill the disk
 
 _decode = msgpack.Decoder(list[tuple[bytes, dict[int, int]]]).decode
@@ -31,11 +31,12 @@ _decode = msgpack.Decoder(list[tuple[bytes, dict[int, int]]]).decode
 
 @dataclass(eq=False, slots=True)
 class FreedPages:
-    """Those that one flush has replaced or staged in one collection."""
+    """The pages of one collection that one flush has put on the free list, because they were replaced or have no head yet."""
 
     prefix: bytes
     numbers: PageSet
-    pin: Callable[[], StoredSnapshot | Fork | None] = lambda: None  # weak. Each state with these pages keeps it alive
+    # This weak reference stays alive as long as a state in memory can read the pages.
+    pin: Callable[[], StoredSnapshot | Fork | None] = lambda: None
     freed_ms: float = 0.0
 
     def storage_keys(self) -> Iterator[bytes]:
@@ -43,10 +44,13 @@ class FreedPages:
 
 
 class FreeList:
-    """Of one store."""
+    """Lists the stored pages that no stored head names. A flush deletes them once no state in memory can read them."""
 
     def __init__(self, engine: Engine, replayed: Fork, now_ms: float) -> None:
-        """`replayed`: that of the heads in the log, which may need any of the pages."""
+        """Loads the list from the engine.
+
+        The loaded pages are kept while `replayed` lives, because the heads in the replayed log may need any of them.
+        """
         try:
             rows = engine.summaries(KEY, KEY + b"\0", 1)
         except ReadFailed:  # a node with a damaged disk has to start. Such heads are then lost records (writer.py)
@@ -55,26 +59,35 @@ class FreeList:
         self.freed = [FreedPages(name, PageSet(words), pin, now_ms) for _, row in rows for name, words in _decode(row)]
 
     def unused(self, now_ms: float) -> list[FreedPages]:
-        """Those that may be deleted."""
+        """Returns the entries whose pages may be deleted: no state in memory can read them, or they have waited for
+        KEPT_MS_MAX.
+        """
         return [each for each in self.freed if each.pin() is None or now_ms >= each.freed_ms + KEPT_MS_MAX]
 
     def unused_bytes(self, now_ms: float) -> int:
-        """About the space of these."""
+        """Returns an estimate of the disk space of the pages that may be deleted now."""
         return sum(len(each.numbers) for each in self.unused(now_ms)) * PAGE_BYTES
 
     def staged_slots(self) -> set[int]:
-        """Returns the slots in which an unpublished state has stored pages."""
+        """Returns the slots that have stored pages of a collection that is still being built, or whose head is only in the
+        log.
+        """
         return {int.from_bytes(each.prefix[:2]) for each in self.freed if isinstance(each.pin(), Fork)}
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
-        """What a flush writes that leaves this list."""
+        """Returns the rows with which a flush stores `freed` as the new list: one row, its deletion, or none if both are
+        empty.
+        """
         if not freed:
             return [(KEY, b"")] if self.freed else []
         return [(KEY, msgpack.encode([(each.prefix, each.numbers.words) for each in freed]))]
 
 
 class NextFreeList:
-    """The list as one flush leaves it. All generations are named by their prefix."""
+    """The free list as it will be after one flush. `commit` makes it the present list.
+
+    A `prefix` is the beginning of the storage keys that all pages of one generation of a collection share.
+    """
 
     def __init__(self, present: FreeList, now_ms: float) -> None:
         self._present = present
@@ -90,17 +103,17 @@ class NextFreeList:
                 self._kept[each.prefix].append(each)
 
     def end_of(self, prefix: bytes) -> int:
-        """No page on the list or in this flush has such a number, or a greater one."""
+        """Returns a page number that is greater than all numbers with this prefix on the free list and in this flush."""
         return self._ends[prefix]
 
     def reserve(self, storage_keys: Iterable[bytes]) -> None:
-        """The flush has rows for these pages."""
+        """Notes that this flush writes the pages with these storage keys, so that their numbers are not given to other pages."""
         for key in storage_keys:
             prefix = key[:-NUMBER_BYTES]
             self._ends[prefix] = max(self._ends[prefix], int.from_bytes(key[-NUMBER_BYTES:]) + 1)
 
     def pages_of(self, prefix: bytes) -> PageSet:
-        """Those that stay on the disk."""
+        """Returns the pages with this prefix that are on the free list, and that this flush does not delete."""
         pages = PageSet()
         for each in self._kept[prefix]:
             pages.update(each.numbers)
@@ -111,12 +124,15 @@ class NextFreeList:
             self._kept[prefix].append(FreedPages(prefix, numbers, weakref.ref(pin), self._now_ms))
 
     def renew(self, prefix: bytes) -> None:
-        """Work on a state of this generation goes on, so that is not forgotten."""
+        """Restarts the time limit of the listed pages with this prefix, because their collection is still being built."""
         for each in self._kept[prefix]:
             each.freed_ms = self._now_ms
 
     def take(self, numbers: PageSet, snapshot: StoredSnapshot) -> None:
-        """A stored head names these pages now. Whoever could read them so far keeps them through its snapshot."""
+        """Takes pages off the free list, because the stored head of `snapshot` now names them.
+
+        Each state in memory that could read them so far now keeps `snapshot` alive, so the pages are not deleted under it.
+        """
         for each in self._kept.pop(snapshot.prefix):
             if (pin := each.pin()) is not None:
                 pin.later += (snapshot,)

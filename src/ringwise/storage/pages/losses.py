@@ -21,7 +21,7 @@ from ringwise.storage.summaries.summaries import Summaries, Tables
 
 
 class LostCollections:
-    """Of one store."""
+    """Turns the collections that need a damaged page into lost records, which other owners then replace."""
 
     def __init__(
         self,
@@ -31,7 +31,9 @@ class LostCollections:
         peek: Callable[[int, bytes], bytes | None],
         on_lost: Callable[[int, bytes], None],
     ) -> None:
-        """`on_lost` takes the record out of the memtable."""
+        """Keeps its arguments. `on_lost` is called with the slot and the row key of a lost record, to remove it from the
+        memtable.
+        """
         self._reader = reader
         self._summaries = summaries
         self._reads = reads
@@ -39,7 +41,10 @@ class LostCollections:
         self._on_lost = on_lost
 
     def judge_faults(self) -> None:
-        """Loses the records that need one of the pages which were found damaged since the last call."""
+        """Handles the failed page reads since the last call: a record that needs a damaged page is declared lost.
+
+        After an I/O error, or if the present record no longer needs the page, only the summary of the slot is rebuilt.
+        """
         faults = self._reader.faults
         while faults:
             fault = faults.popleft()
@@ -61,7 +66,10 @@ class LostCollections:
         self._on_lost(slot, row_key)
 
     def freeze(self, tables: Tables) -> dict[bytes, int]:
-        """A flush of these tables begins. Returns the slots of the lost records by row key, and forgets the replaced ones."""
+        """Returns the slot of each lost record by row key, for the flush of `tables` that begins now.
+
+        A record stops counting as lost if the tables have its replacement, or if its bucket was emptied.
+        """
         slots = {}
         for key in sorted(self._reader.lost):
             slot, row_key = split_storage_key(key)
@@ -82,7 +90,7 @@ class LostCollections:
 
 
 def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:
-    """It and those after it, as long as they have the page."""
+    """Yields the snapshot, and those that later flushes have made from it. With `page`, it stops when a flush has freed it."""
     yield snapshot
     while (flushed := snapshot.flushed) is not None and (page is None or page not in flushed.freed):
         yield (snapshot := flushed.snapshot)

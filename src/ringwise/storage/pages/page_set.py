@@ -10,7 +10,7 @@ WORD_BITS = 64
 
 
 class PageSet:
-    """A page is named by its reference, or by the bytes of its number, with which that begins."""
+    """A set of page numbers, as a sparse bitmap. A page is given as the bytes of its number, or as a reference to it."""
 
     __slots__ = ("words",)
 
@@ -57,7 +57,7 @@ class PageSet:
         return sum(map(int.bit_count, self.words.values()))
 
     def __iter__(self) -> Iterator[bytes]:
-        """The numbers in ascending order."""
+        """Yields the page numbers as bytes, in ascending order."""
         for word in sorted(self.words):
             bits = self.words[word]
             while bits:
@@ -66,6 +66,6 @@ class PageSet:
 
     @property
     def end(self) -> int:
-        """The number behind the greatest."""
+        """Returns the greatest page number plus one, or 0 for an empty set."""
         last = max(self.words, default=0)
         return last * WORD_BITS + self.words.get(last, 0).bit_length()

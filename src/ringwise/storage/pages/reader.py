@@ -56,17 +56,21 @@ class PageFault(NamedTuple):
 
 
 class Fork:
-    """Pins the pages of states that were staged, one from another, or that came from the log. No stored head names these."""
+    """Keeps pages from being deleted while no stored head names them.
+
+    It belongs to the successive states of a collection that is being built, or to the states that a start has read from the
+    log.
+    """
 
     __slots__ = ("__weakref__", "base", "later")
 
     def __init__(self, base: Snapshot | None = None) -> None:
-        self.base = base  # with which they share pages
-        self.later: tuple[Snapshot, ...] = ()  # that have taken some of their pages
+        self.base = base  # the snapshot with which these states share pages
+        self.later: tuple[Snapshot, ...] = ()  # the snapshots that have taken over some of their pages
 
 
 class StoredSnapshot(Snapshot):
-    """The pages below one head."""
+    """One stored state of a large collection. It loads the pages below that state's head."""
 
     __slots__ = ("fork", "generation", "key", "later", "prefix", "reader", "roots")
 
@@ -76,9 +80,9 @@ class StoredSnapshot(Snapshot):
         self.key = key  # the storage key of the head
         self.generation = generation
         self.roots = roots
-        self.prefix = pages_of(key) + generation.name  # of the storage keys of the pages
+        self.prefix = pages_of(key) + generation.name  # how the storage keys of the pages begin
         self.fork: Fork | None = None
-        self.later: tuple[Snapshot, ...] = ()  # that have replaced it, without descending from it
+        self.later: tuple[Snapshot, ...] = ()  # snapshots that have replaced this one without descending from it
 
     @property
     def is_stored_head(self) -> bool:
@@ -105,8 +109,11 @@ class StoredSnapshot(Snapshot):
         return page
 
     def load_to_change(self, reference: Reference) -> Page:
-        """A copy will replace the page, so the cache need not keep it. But a page that needed the disk is cached, because
-        the change may run again after that wait."""
+        """Returns a page that the caller is about to copy and change.
+
+        The copy will replace the page, so a page that can be read at once is not cached. But a page that needs the disk is
+        cached, because the change may run again after that wait.
+        """
         # hot path
         key = self.prefix + reference[:NUMBER_BYTES]
         if (page := self.reader.cache.get(key)) is None:
@@ -132,8 +139,11 @@ class StoredSnapshot(Snapshot):
             yield self._read_encoded(key, reference, rows.get(key))
 
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
-        """Those of these pages that can be read, which the cache does not get. For a worker, which has to win back the
-        interpreter lock after each call of the engine, and so reads many in one."""
+        """Yields the referenced pages in any order, without adding them to the cache. It skips the pages that cannot be read.
+
+        It reads many pages in one call of the engine, because a worker has to win back the interpreter lock after each call.
+        Raises PageCold if the caller may not wait for the disk.
+        """
         if references and not may_wait.get():
             raise PageCold(partial(self.load, references[0]))
         uncached = {}
@@ -150,7 +160,7 @@ class StoredSnapshot(Snapshot):
                 continue
 
     def read_all(self) -> Iterator[Page]:
-        """Each page below the roots, past the cache. Raises PageUnreadable."""
+        """Yields every page below the roots, read from the engine and not from the cache. Raises PageUnreadable."""
         waiting = [root for root in self.roots if isinstance(root, Branch)]
         while waiting:
             for child in waiting.pop().children:
@@ -166,7 +176,10 @@ class StoredSnapshot(Snapshot):
         return page
 
     def _read_encoded(self, key: bytes, reference: Reference, row: bytes | None) -> bytes:
-        """Returns the checked content of a page. It reads the page's row unless the caller has it."""
+        """Returns the encoded page after verifying its checksum. It reads the page from the engine unless `row` is given.
+
+        Raises PageUnreadable if the page is damaged or missing, and PageCold if the caller may not wait for the disk.
+        """
         try:
             if row is None and (row := self.reader.row_now(key)) is None:
                 row = self._wait_for(key, reference)
@@ -189,17 +202,18 @@ class StoredSnapshot(Snapshot):
 
 
 class PageReader:
-    """For one engine. Any thread may use it."""
+    """Decodes the heads of one engine's large collections, and reads and caches their pages. Any thread may use it."""
 
     def __init__(self, engine: StoredRows) -> None:
         self.cache = PageCache()
-        self.loop_thread = 0  # the only one that may use `Engine.get_now`
+        self.loop_thread = 0  # the only thread that may use `Engine.get_now`
         self.unfinished: dict[bytes, bytes] = {}  # the rows of `Engine.unfinished`, until the next flush has ended
         self.faults: deque[PageFault] = deque()  # until the store has judged them (losses.py)
-        self.lost: set[bytes] = set()  # storage keys of records, until a flush begins with their replacement
-        # Storage keys, until the node has taken them.
+        # the storage keys of lost records, until a flush begins that has their replacements
+        self.lost: set[bytes] = set()
+        # These are the storage keys of collections that ask for a purge, until the node has taken them.
         self.unpurged: deque[bytes] = deque()
-        self.reads = 0  # of pages
+        self.reads = 0  # how many pages were read
         self._engine = engine
         self._snapshots: WeakValueDictionary[Generation, StoredSnapshot] = WeakValueDictionary()
         self._forks: WeakSet[StoredSnapshot] = WeakSet()
@@ -208,8 +222,11 @@ class PageReader:
         self._threads_in_turn: set[int] = set()
 
     def in_turn(self, job: Callable[[], T]) -> T:
-        """Runs a job while all other such jobs wait, for the disk or for this one. Each further thread that computes would
-        take a share of the interpreter from the event loop."""
+        """Runs the job under a lock, and returns its result. So only one such job computes at a time.
+
+        Each further thread that computes would take a share of the interpreter from the event loop. The job gives up the lock
+        while it reads a page from the disk.
+        """
         with self._computing:
             self._threads_in_turn.add(get_ident())
             try:
@@ -218,14 +235,18 @@ class PageReader:
                 self._threads_in_turn.remove(get_ident())
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
-        """As `decoded`, but a lost record reads as damaged."""
+        """Returns the record for a row of the engine. The intact head of a paged collection is decoded, and other rows stay
+        bytes.
+
+        If the key's collection was lost with a damaged page, the result is LOST, which fails its checksum.
+        """
         # hot path
         if self.lost and key in self.lost:
             return LOST
         return self.decoded(key, stored) if is_head(stored) else stored
 
     def decoded(self, key: bytes, stored: bytes) -> bytes:
-        """The collection, for the row of an intact head. Any other row is returned as it is."""
+        """Returns the decoded collection if the row is an intact head. Any other row is returned as it is."""
         # hot path
         if is_head(stored) and is_intact(stored):
             return decode_head(stored, partial(self.snapshot, key))
@@ -243,12 +264,15 @@ class PageReader:
         return snapshot
 
     def row_now(self, key: bytes) -> bytes | None:
-        """As `Engine.get_now`."""
+        """Returns the engine's row for a storage key, or b"" if it is absent, provided that the read takes only microseconds.
+
+        Otherwise it returns None, as it does in any thread but that of the event loop.
+        """
         # hot path
         return self._engine.get_now(key) if key not in self.unfinished and get_ident() == self.loop_thread else None
 
     def row(self, key: bytes) -> bytes:
-        """b"" if there is none. Raises ReadFailed."""
+        """Returns the stored row for a storage key, or b"" if it is absent. It may wait for the disk. Raises ReadFailed."""
         if (row := self.unfinished.get(key)) is not None:
             return row
         if is_in_turn := get_ident() in self._threads_in_turn:
@@ -260,7 +284,10 @@ class PageReader:
                 self._computing.acquire()
 
     def some_rows(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Those that one call of the engine gives."""
+        """Returns the rows that one call of the engine gives for these keys, by key.
+
+        Any key may be missing from the result, and all are if the read fails. The caller reads these with `row`.
+        """
         keys = [key for key in keys if key not in self.unfinished]
         try:
             return dict(zip(keys, self._engine.get_many(keys), strict=False)) if keys else {}
@@ -268,7 +295,7 @@ class PageReader:
             return {}
 
     def generations_in_use(self) -> set[bytes]:
-        """The `prefix` of each snapshot in memory."""
+        """Returns the key prefix of the pages of each stored snapshot that is still alive in memory."""
         with self._lock:
             return {each.prefix for each in (*self._snapshots.values(), *self._forks)}
 
@@ -283,6 +310,6 @@ def row_of_encoded(key: bytes, content: bytes) -> bytes:
 
 
 def snapshot_in(record: bytes) -> StoredSnapshot | None:
-    """None unless the record has stored pages."""
+    """Returns the snapshot that has the record's stored pages, or None if the record is no collection with stored pages."""
     state = collection_in(record)
     return state.rows.snapshot if state is not None and isinstance(state.rows.snapshot, StoredSnapshot) else None

@@ -29,7 +29,10 @@ _BEHIND = b"\xff" * 16  # the rest of any storage key
 
 
 class PageScrub:
-    """Of one store. Its generators run in a worker, and yield the bytes that they have read."""
+    """Reads the stored pages of collections to find damage, and frees the pages that no head names.
+
+    Its generators run in a worker, and yield the number of bytes that they have read.
+    """
 
     def __init__(
         self,
@@ -39,7 +42,7 @@ class PageScrub:
         due: set[tuple[int, bytes]],
         account: Account,
     ) -> None:
-        """`due`: the (slot, bucket) to read, which the scrub of records adds to."""
+        """Keeps its arguments. `due` is the set of (slot, bucket prefix) pairs to read, to which the scrub of records adds."""
         self._engine = engine
         self._worker = worker
         self._free_list = free_list
@@ -54,7 +57,7 @@ class PageScrub:
         return bool(self._reads or self._due) and self._account.may_work
 
     def step(self) -> None:
-        """Gives the next reads to a worker, if it is time."""
+        """Gives the next reads to a worker, if some are due, no job is running, and the budget for background work allows it."""
         if self._is_working or not (self._reads or self._due) or not self._account.may_work:
             return
         if self._reads is None:
@@ -109,7 +112,7 @@ class PageScrub:
             self._unnamed.append(FreedPages(prefix, numbers))
 
     def _generations(self, start: bytes, end: bytes) -> Generator[int, None, set[bytes]]:
-        """Returns the beginnings of their storage keys."""
+        """Returns the distinct key prefixes of the pages from `start` to `end`: one for each generation of a collection."""
         prefixes = set()
         while rows := self._engine.scan(start, end, 1):
             prefixes.add(prefix := rows[0][0][:-NUMBER_BYTES])

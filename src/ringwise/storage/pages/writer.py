@@ -47,7 +47,11 @@ FEW_FREED = 1_024
 
 
 def as_one_row(record: bytes, may_page: bool) -> bytes:
-    """What the engine gets for a record whose pages are all in memory, and are to have no rows of their own."""
+    """Returns the single row that the engine stores for a record whose pages are all in memory.
+
+    With `may_page`, a collection of suitable size becomes a head with all its pages inside. Any other record is encoded
+    whole.
+    """
     state = heads.collection_in(record)
     if state is None or not (may_page and heads.is_inline(state) and heads.gets_head(state)):
         return encoded(record)
@@ -57,14 +61,17 @@ def as_one_row(record: bytes, may_page: bool) -> bytes:
 
 
 class _AllPages:
-    """Also those below a branch that cannot be read."""
+    """A set that contains every page, even those below a branch that cannot be read."""
 
     def __contains__(self, _reference: object) -> bool:
         return True
 
 
 class _PageWriter:
-    """The constructors raise ReadFailed, PageUnreadable and PageCold before they have freed a page."""
+    """The base of the classes that number the new pages of one collection, and collect them for a flush.
+
+    The constructors may raise ReadFailed, PageUnreadable and PageCold, but only before they have freed a page.
+    """
 
     def __init__(self, reader: PageReader, key: bytes, before: Snapshot, free_list: NextFreeList) -> None:
         self.pages: list[tuple[bytes, Page]] = []  # with their storage keys, ascending
@@ -85,7 +92,11 @@ class _PageWriter:
             return None
 
     def _write(self, trees: Sequence[Tree], unique: bytes, token: object = None) -> tuple[Generation, list[Page]]:
-        """Fills `pages`, and returns the roots. `unique` names a new generation. The pages in memory get the `token`."""
+        """Numbers the new pages of the trees, and adds them to `pages`. Returns the generation and the roots to store.
+
+        `unique` goes into the name of a new generation. If a `token` is given, each written page in memory notes it, together
+        with the page's new reference.
+        """
         own = self._own
         stored = self._stored
         earlier = stored.generation if stored else Generation(b"")
@@ -134,7 +145,7 @@ class StagingWriter(_PageWriter):
 
 
 class CollectionWriter(_PageWriter):
-    """For the record of a key that has or gets stored pages."""
+    """Computes what a flush writes for a key that has or gets stored pages: its `row`, its new `pages`, and the freed pages."""
 
     def __init__(
         self, reader: PageReader, key: bytes, record: bytes, position: int, free_list: NextFreeList, may_page: bool
@@ -143,10 +154,10 @@ class CollectionWriter(_PageWriter):
         state = state and in_latest_snapshot(state)
         super().__init__(reader, key, Snapshot() if state is None else state.rows.snapshot, free_list)
         self.record = record
-        self._token = object()  # in the pages that it has written
+        self._token = object()  # The pages that this writer has written carry this token.
         self._trees: list[Tree] = []  # of the collection, as they are after the flush
         self._after = Snapshot()
-        self._taken = PageSet()  # off the free list
+        self._taken = PageSet()  # the pages to take off the free list
         if state is not None and may_page and not heads.is_inline(state) and heads.gets_head(state):
             self.row = self._write_pages(state, position)
         elif state is not None:
@@ -166,7 +177,11 @@ class CollectionWriter(_PageWriter):
         self._gone: Container[Reference] = freed if self._shares_pages else _AllPages()  # of `_before`
 
     def free_pages(self, was_lost: bool) -> None:
-        """A damaged page goes at once, because each check and backup fails while the disk has it."""
+        """Puts the stored pages that the new state lacks on the free list, and takes off those that the new state uses.
+
+        If the old record `was_lost` and shares no page with the new one, this flush deletes its pages at once. Each check and
+        backup fails while the disk has a damaged page.
+        """
         stored = self._stored
         free_list = self._free_list
         if stored is not None and was_lost and not self._shares_pages:
@@ -181,7 +196,10 @@ class CollectionWriter(_PageWriter):
         return map(self._stored.prefix.__add__, self._freed) if self._stored else iter(())
 
     def commit(self) -> bytes:
-        """The engine has the rows. Returns the record without the pages that it need not keep in memory any more."""
+        """Links the old snapshots to the new one, once the engine has the rows.
+
+        Returns the record with references in place of the written pages, which need not stay in memory.
+        """
         stored = self._stored
         before = self._before
         self._after.found_names = before.found_names
@@ -198,7 +216,7 @@ class CollectionWriter(_PageWriter):
         return self.record if state is None else heads.with_collection(self.record, with_trees(state, self._trees))
 
     def _write_pages(self, state: IndexedCollection, position: int) -> bytes:
-        """Returns the head."""
+        """Adds the collection's new pages to `pages`, and returns its encoded head."""
         trees = state.trees
         own = self._own
         generation, roots = self._write(trees, b"%b%d" % (state[CHECKSUM], position), self._token)
@@ -213,7 +231,11 @@ class CollectionWriter(_PageWriter):
         return heads.encode_head(self.record, self._trees, generation)
 
     def _take_below(self, page: Page, free: PageSet) -> None:
-        """Of a fork. A page that is not free is in the stored tree, with all below it."""
+        """Sorts the stored pages below `page` into `_taken`, if they are in `free`, and `_kept` otherwise.
+
+        It serves a state that does not descend from the stored head. A page that is not free belongs to the stored tree, and
+        so do all pages below it.
+        """
         if isinstance(page, Leaf):
             return
         for child in page.children:
@@ -227,7 +249,10 @@ class CollectionWriter(_PageWriter):
                 self._kept.add(child)
 
     def _unkept(self, page: Page) -> Iterator[Reference]:
-        """The pages below one of the stored tree that the new one lacks. Those that it has leave `_kept`."""
+        """Yields the references below a page of the stored tree that the new tree no longer uses.
+
+        The references that both trees have are removed from `_kept`.
+        """
         if self._stored is None or isinstance(page, Leaf):
             return
         unkept = children = cast("list[Reference]", page.children)

@@ -22,7 +22,7 @@ _Entry: TypeAlias = "tuple[bytes, array[int] | None, int, int]"  # It has the le
 
 
 class SlotSummary(NamedTuple):
-    """Of some rows of one bucket in one slot, or the difference between two such summaries."""
+    """The Merkle hashes and the counts of some rows of one bucket in one slot, or the difference between two such summaries."""
 
     leaves: int = 0  # as in `BucketTree.packed_leaves`
     root: int = 0
@@ -30,7 +30,10 @@ class SlotSummary(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, terms: int, counts: int) -> SlotSummary:
-        """Of one row, or of its change."""
+        """Returns the summary of one row, or of a change of it, from its hash (`terms`) and its packed counts.
+
+        A row of a `memory` bucket gets no hash.
+        """
         terms = 0 if is_memory_row(row_key) else terms
         return cls(terms << 64 * leaf_of(0, key_of(row_key)), terms, counts)
 
@@ -42,9 +45,9 @@ class SlotSummary(NamedTuple):
 
 
 class BucketSummary(BucketTree):
-    """Adds a column of counts to the tree of a bucket, and knows which slots a flush has to store.
+    """The Merkle tree and the counts of one bucket, with one entry for each slot in use. It tracks what a flush has to store.
 
-    A flush reads the columns themselves. So each change begins with `open`, which copies the entry if the flush needs it.
+    A flush reads the entries in place. So each change begins with `open`, which copies the entry if the flush needs it.
     """
 
     def __init__(self) -> None:
@@ -77,7 +80,11 @@ class BucketSummary(BucketTree):
         return super()._append_entry()
 
     def open(self, slot: int) -> int:
-        """Returns the entry of a slot, which the caller may change until the next flush begins."""
+        """Returns the index of the slot's entry, and notes the slot as changed. The caller may change the entry until the
+        next flush.
+
+        A running flush first gets a copy of the entry, if it needs one.
+        """
         entry = self.changed.get(slot)
         if entry is None:
             entry = self.changed[slot] = self.entry_of(slot)
@@ -105,13 +112,13 @@ class BucketSummary(BucketTree):
         self.total += change
 
     def rewrite(self) -> None:
-        """Has the next flush store all slots."""
+        """Makes the next flush store the summaries of all slots, even the unchanged ones."""
         self._stale.update(self.entries)
 
     def end(self) -> None:
-        """Empties the summary of a void incarnation, which never changes again. The next flush removes its rows.
+        """Empties the summary for good, because the bucket was emptied or dropped. The next flush removes its stored rows.
 
-        A flush that is under way keeps the old columns.
+        A flush that is under way keeps the old entries.
         """
         self.rewrite()
         super().__init__()
@@ -121,7 +128,7 @@ class BucketSummary(BucketTree):
         self.is_void = True
 
     def freeze(self) -> FrozenBucket:
-        """Returns the changed slots for a flush. They keep their present summaries there until `flushed` is called."""
+        """Returns a view of the changed slots for a flush. It shows their present summaries until `flushed` is called."""
         if self._stale:
             self._stale.update(self.changed)
         self._frozen = FrozenBucket(self, self._stale or self.changed)
@@ -147,13 +154,16 @@ class FrozenBucket:
         self._kept: dict[int, _Entry] = {}
 
     def keep(self, slot: int, entry: int) -> None:
-        """Copies an entry before its first change."""
+        """Saves a copy of the slot's entry before its first change, if the flush has to store that slot."""
         if slot in self.slots:
             hashes = self._hashes[entry]
             self._kept[slot] = self._numbers[entry], hashes and hashes[:], self._roots[entry], self._counts[entry]
 
     def to_flush(self, slot: int) -> tuple[bytes, int, int]:
-        """Returns the encoded leaves, the root and the counts of a slot. It frees the entry of one that has become empty."""
+        """Returns the encoded leaves, the root hash and the packed counts that a slot had when the flush began.
+
+        If the slot is empty and unchanged since, its entry is freed for other slots.
+        """
         # hot path
         if slot in self._kept:
             numbers, hashes, root, counts = self._kept[slot]

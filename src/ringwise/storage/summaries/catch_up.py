@@ -40,24 +40,27 @@ _PLAIN = bytes([PLAIN])
 class _Result(NamedTuple):
     changes: dict[tuple[int, bytes], SlotSummary]  # by slot and bucket
     expiry_entries: list[tuple[bytes, int]]
-    damaged: set[int]  # slots
-    paged: dict[bytes, int]  # as in `Summaries`
+    damaged: set[int]  # the slots with a damaged record
+    paged: dict[bytes, int]  # the slot of each row that replaces a paged collection
 
 
 class ReplayedRows:
-    """The catch-up of one start."""
+    """Updates the stored summaries for the rows that a start has replayed from the log, while the node already serves."""
 
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, replayed: Tables, unfinished: Mapping[bytes, bytes]
     ) -> None:
-        """`unfinished`: by row key, the records that the summaries have, although the engine may lack them (S6)."""
+        """Queues the `replayed` rows, and marks their slots as not ready.
+
+        `unfinished` has, by row key, the records that the summaries count although the engine may lack them (S6).
+        """
         self._summaries = summaries
         self._engine = engine
         self._worker = worker
         self._unfinished = unfinished
         self._is_empty = engine.empty()
         self._left = deque((slot, replayed[slot].copy()) for slot in compress(range(ALL_SLOTS), replayed))
-        self._jobs: list[list[int]] = []  # their slots
+        self._jobs: list[list[int]] = []  # the slots of each running job
         ready = summaries.tree.ready
         ready[:] = summaries.unknown.translate(b"\1" + bytes(255))
         for slot, table in self._left:
@@ -70,7 +73,7 @@ class ReplayedRows:
         return not (self._left or self._jobs)
 
     def give_up(self) -> None:
-        """A flush cannot wait any longer. The scrub makes the remaining slots anew."""
+        """Stops the work, because a flush cannot wait any longer. The scrub will rebuild the summaries of the remaining slots."""
         for slot in (*chain(*self._jobs), *(slot for slot, _ in self._left)):
             self._summaries.doubt(slot)
         self._left.clear()
@@ -78,7 +81,7 @@ class ReplayedRows:
         self._unfinished = {}
 
     def submit(self) -> None:
-        """Gives the next rows to workers, unless they have enough."""
+        """Gives the next replayed rows to workers for comparison with the stored records, until JOBS_MAX jobs are running."""
         while self._left and len(self._jobs) < JOBS_MAX:
             tables: list[tuple[int, Table]] = []
             room = JOB_ROWS
@@ -94,7 +97,10 @@ class ReplayedRows:
             self._worker.submit(partial(self._compare, tables), partial(self._apply, self._jobs[-1]))
 
     def _compare(self, tables: list[tuple[int, Table]]) -> _Result:
-        """In a worker."""
+        """Compares replayed records with the stored records that they replace, and returns the changes for the summaries.
+
+        It runs in a worker.
+        """
         # hot path: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out.
         result = _Result({}, [], set(), {})
         hashed = xxh3_64_intdigest
@@ -136,7 +142,9 @@ class ReplayedRows:
         return result
 
     def _stored(self, rows: list[tuple[int, bytes]]) -> Iterator[bytes | None]:
-        """The records that the summaries have of these rows; None for one that cannot be read."""
+        """Returns the record that the stored summaries count for each row: b"" if there is none, and None if it cannot be
+        read.
+        """
         stored: Iterator[bytes | None] = repeat(b"")
         if not self._is_empty:
             stored = read_each(self._engine, list(starmap(storage_key, rows)), READ_KEYS)

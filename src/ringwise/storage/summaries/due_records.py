@@ -4,7 +4,7 @@
                                                                                 └▶ into the index again, if they are still there
 
 The index keeps a dead record until it is gone, because a round of the collection may fail, and this node may be the first owner
-later. The longer a record has been dead, the less often it is looked at. An expired one that stays gets a mark (expired.py).
+later. The longer a record has been dead, the less often it is looked at. An expired one that stays is noted (expired.py).
 While a member is away, a dead record is parked (expiry_index.py). One that may still be reclaimed (V12) is also tried again,
 with pauses that have no limit.
 """
@@ -37,26 +37,28 @@ READ_KEYS = 256  # in one call of the engine, after which the worker waits for t
 SHORT_BYTES = 4_096
 PAUSES_MAX = 30  # times the usual one
 _NO_SLOTS = bytes(ALL_SLOTS)
-OVERDUE_PAUSES = 3  # then an expired key is marked, whatever holds up its collection
+OVERDUE_PAUSES = 3  # After so many pauses an expired key is noted, whatever holds up its collection.
 
 Peek: TypeAlias = Callable[[Sequence[int], Sequence[bytes]], list[bytes | None]]
 Found: TypeAlias = tuple[int, bytes, bytes]  # slot, row key and record
 
 
 class Verdict(Struct, gc=False):
+    """What tombstone collection has found out about one record."""
+
     slot: int
     row_key: bytes
     due_ms: int
     checksum: bytes
     is_accepted: bool = False
-    marked_size: int | None = None  # It is None if the record needs no mark.
+    marked_size: int | None = None  # the size for the note of an expired key; None if it needs no note
     remains: Remains | None = None
     is_parked: bool = False
     may_be_reclaimed: bool = False
 
 
 class DueRecords:
-    """Of one store."""
+    """Finds the records that are due for tombstone collection, by the expiry index."""
 
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek, flushes: Callable[[], int]
@@ -69,7 +71,11 @@ class DueRecords:
         self._index = summaries.expiry_index  # The present question takes its entries from this one.
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
-        """One question at a time. After an outage, the parked records and the others take turns."""
+        """Takes the next due entries from the expiry index, checks their records, and calls `then` with those to collect.
+
+        `then` gets the (row key, checksum) pairs, the number of entries taken, and the time of the next entry. Only one call
+        may be under way. After an outage, calls alternate between the entries that were parked during it and the others.
+        """
         expiry_index = self._summaries.expiry_index
         parked = self._summaries.parked
         expiry_index.is_parking = question.on_dead is not None or parked.first_ms <= question.until_ms
@@ -100,7 +106,11 @@ class DueRecords:
     def _judge_all(
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
-        """Of settled rows. It keeps the remains of the dead ones."""
+        """Reads the records of the rows, from memory or in a worker, and calls `then` with the verdicts on them.
+
+        The summaries must be up to date with these rows. It also remembers the remains of dead records, which saves later
+        reads.
+        """
         slots = list(map(slot_of_row, row_keys))
         known = self._summaries.remains
         verdicts: list[Verdict] = []
@@ -141,7 +151,11 @@ class DueRecords:
     def _read(
         self, question: DueQuestion, rows: list[tuple[int, bytes]], keys: list[bytes], collections: list[Found]
     ) -> tuple[list[Verdict], list[Found]]:
-        """In a worker. It leaves short values to the event loop, with which it would contend for the interpreter."""
+        """Reads the `rows` from the engine in a worker, and judges them and the `collections`.
+
+        Returns the verdicts, and the short values that it has not judged. It leaves these to the event loop, with which it
+        would otherwise contend for the interpreter.
+        """
         verdicts = []
         short = []
         for (slot, row_key), record in zip(rows, read_each(self._engine, keys, READ_KEYS), strict=True):
@@ -178,7 +192,11 @@ class DueRecords:
         return verdict
 
     def _mark(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
-        """Marks the records that are still the same. Returns (row key, due time) of those that a flush may have changed."""
+        """Updates the notes of expired keys from the verdicts, for the records that have not changed since they were read.
+
+        `is_flushed` says that a flush has ended meanwhile, which may hide a change. Returns (row key, 0) for each expired key
+        that has to be checked again for that reason.
+        """
         summaries = self._summaries
         if not summaries.expired.count:
             verdicts = [each for each in verdicts if each.marked_size]

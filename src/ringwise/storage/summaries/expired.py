@@ -1,10 +1,10 @@
 """The expired keys whose records stay: while a member is down, or because a record outlives its key (V8, S9).
 
 The counts follow from the records alone, so they have an expired key until it is collected. If collection finds one that it
-cannot remove soon, it *marks* it here, with its size. DBSIZE and quotas subtract the marks.
-A cluster that collects in time has next to none.
+cannot remove soon, it *notes* the key here, with its size. DBSIZE and quotas subtract the noted keys.
+A cluster that collects in time has next to no notes.
 
-Invariant: a marked record has expired, and is in the counts as a key. Whatever replaces it takes its mark away.
+Invariant: a noted record has expired, and is in the counts as a key. Whatever replaces the record removes its note.
 """
 
 from __future__ import annotations
@@ -21,28 +21,29 @@ from ringwise.storage.engine import SUMMARY_KEYS, Pairs
 
 KEYS = SUMMARY_KEYS + b"y\0\0\0"
 UNSIZED_KEYS = SUMMARY_KEYS + b"x\0\0\0"  # Releases up to 0.6.0 have stored these.
-NAME_BYTES, MARK_BYTES = 8, 12  # A mark has the slot, six bytes of a hash, and then the size.
+NAME_BYTES, MARK_BYTES = 8, 12  # A note has the slot, six bytes of a hash, and then the size.
 SIZE_MAX = (1 << 32) - 1
-GROUPS = 1_024  # of a bucket, by further bits of that hash. Each is one string of marks, and one row of the engine
+# Further bits of that hash divide a bucket's notes into groups. Each is one byte string, and one row of the engine.
+GROUPS = 1_024
 RUN_GROUPS = 16
 
 
 class ExpiredKeys:
-    """The marks of one store."""
+    """Keeps a note with the size of each expired key whose record is still stored, so that counts can leave the key out."""
 
     def __init__(self) -> None:
         self.count = 0
-        self.count_max = 1 << 20  # further keys are not marked
+        self.count_max = 1 << 20  # Further keys are not noted.
         self._groups: dict[bytes, bytes] = {}  # by bucket and number
         self._by_slot: dict[bytes, Counter[int]] = {}  # by bucket
         self._bytes_by_slot: dict[bytes, Counter[int]] = {}
         self._by_bucket = Counter[bytes]()
-        self.latest_ms = 0  # All marked keys had expired by this time.
+        self.latest_ms = 0  # All noted keys had expired by this time.
         self._unsized: list[bytes] = []  # The next flush removes these rows.
-        self._changed: set[bytes] = set()  # groups, since the last flush began
+        self._changed: set[bytes] = set()  # the groups that have changed since the last flush began
 
     def by_slot(self, prefix: bytes) -> Counter[int]:
-        """How many marks a bucket has in each slot."""
+        """Returns how many expired keys of a bucket are noted in each slot."""
         return self._by_slot.get(prefix, Counter())
 
     def bytes_by_slot(self, prefix: bytes) -> Counter[int]:
@@ -52,7 +53,9 @@ class ExpiredKeys:
         return self._by_bucket[prefix]
 
     def mark(self, slot: int, row_key: bytes, size: int | None) -> None:
-        """Sets the mark of a row that counts with this size. None takes it away."""
+        """Notes a row as expired with this size, or removes its note if `size` is None. No new note is added beyond
+        `count_max`.
+        """
         hashed = xxh3_64_digest(row_key)
         prefix = row_key[:BUCKET_BYTES]
         name = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2)
@@ -81,7 +84,7 @@ class ExpiredKeys:
         self._by_bucket[prefix] += change
 
     def clear(self, is_void: Callable[[bytes], bool]) -> None:
-        """Takes away all marks of some buckets."""
+        """Removes all notes of the buckets whose prefixes `is_void` accepts."""
         void = set(filter(is_void, self._by_slot))
         for prefix in void:
             self.count -= self._by_bucket.pop(prefix)
@@ -92,7 +95,7 @@ class ExpiredKeys:
                 self._changed.add(name)
 
     def clear_rows(self, is_void: Callable[[int, bytes], bool]) -> Iterator[None]:
-        """Takes away the marks that `is_void` accepts by their slot and their bucket, one group in each step."""
+        """Removes the notes for which `is_void(slot, bucket prefix)` is true, and yields after each group of notes."""
         for name in list(self._groups):
             group = self._groups.get(name, b"")
             prefix = name[:BUCKET_BYTES]
@@ -107,21 +110,25 @@ class ExpiredKeys:
             yield
 
     def load(self, key: bytes, group: bytes) -> None:
-        """Takes a row of the engine."""
+        """Loads one group of notes from its row in the engine."""
         name = key[len(KEYS) :]
         group = group[: len(group) // MARK_BYTES * MARK_BYTES]
         self._groups[name] = group
         self._count(name[:BUCKET_BYTES], group, 1)
 
     def load_unsized(self, key: bytes, group: bytes) -> None:
-        """Takes a row of an earlier release. Its marks get their sizes when their records are due again."""
+        """Loads a group of notes in the format of release 0.6.0, which has no sizes. The next flush stores it in the new
+        format.
+
+        The notes get their sizes when their records are due again.
+        """
         names = (group[at : at + NAME_BYTES] for at in range(0, len(group), NAME_BYTES))
         self.load(key, b"".join(each.ljust(MARK_BYTES, b"\0") for each in names))
         self._unsized.append(key)
         self._changed.add(key[len(KEYS) :])
 
     def freeze(self) -> Callable[[], Iterator[Pairs]]:
-        """What a flush writes: the changed rows in ascending order, in short runs."""
+        """Takes the rows that have changed since the last flush. Returns a function that yields them in short, ascending runs."""
         rows = [(key, b"") for key in self._unsized]
         self._unsized = []
         rows += [(KEYS + name, self._groups[name]) for name in sorted(self._changed)]

@@ -37,7 +37,7 @@ _NONE = field_times.Expiries()
 
 
 class Expiries:
-    """Of one store, since events were turned on."""
+    """Finds the keys and hash fields that have just expired, for key events. It exists only while such events are on."""
 
     def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
         self._summaries = summaries
@@ -45,13 +45,13 @@ class Expiries:
         self._engine = engine
         self._worker = worker
         self._peek = peek
-        self._second = -1  # that is being read
+        self._second = -1  # the second that is being read
         self._due: list[bytes] = []  # its row keys, the earliest last
-        self._next_row: bytes | None = None  # of its entries in the engine
+        self._next_row: bytes | None = None  # where its entries go on in the engine
         self._late: dict[bytes, None] = {}  # keys whose expiry had passed when their write was settled
         self._is_reading = False
-        self._buckets: frozenset[bytes] = frozenset()  # their numbers
-        self._reads_past = True  # next time
+        self._buckets: frozenset[bytes] = frozenset()  # the numbers of the watched buckets
+        self._reads_past = True  # The next reading begins at the earliest second.
 
     def watch(self, buckets: frozenset[bytes]) -> None:
         if buckets - self._buckets:
@@ -60,7 +60,11 @@ class Expiries:
         self._buckets = buckets
 
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
-        """A write is settled."""
+        """Makes sure that a written key of a watched bucket is checked when it or one of its fields expires.
+
+        `life` is the new record's lifetime, and `due_before_ms` the due time of the record before. If an entry of the expiry
+        index from that earlier record serves, none is added.
+        """
         if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return
         if life.fields_ms <= life.ends_ms and life.fields_ms < NEVER:
@@ -79,7 +83,11 @@ class Expiries:
         return bool(self._is_reading or self._due or self._next_row is not None or self._summaries.unsettled)
 
     def find(self, until_ms: int, then: ExpiredCallback) -> None:
-        """Takes one step."""
+        """Does one step of the search for keys and fields that have expired by `until_ms`.
+
+        A step either reads entries of the expiry index, or checks a batch of their records and reports the expired ones to
+        `then`. So not every call leads to a call of `then`.
+        """
         self._summaries.settle(2 * SETTLE_RUN)
         if self._is_reading:
             return
@@ -122,7 +130,7 @@ class Expiries:
         self._next_row = next_row if rows else None
 
     def _read(self, row_keys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
-        """In a worker: the expiries of these keys."""
+        """Reads the keys' records from the engine, in a worker. Returns each key's last and next expiry around `until_ms`."""
         records = map(
             checked, read_each(self._engine, [storage_key(slot_of_row(row_key), row_key) for row_key in row_keys])
         )
@@ -131,7 +139,10 @@ class Expiries:
     def _judge(
         self, until_ms: int, then: ExpiredCallback, row_keys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
     ) -> None:
-        """A record in memory is newer than what the worker has read."""
+        """Calls `then` with those of the keys that have an expiry by `until_ms`, and schedules a check for each later expiry.
+
+        `on_disk` is what the worker has read. A record in memory overrides it, because that record is newer.
+        """
         expired = []
         for row_key, record in zip(row_keys, self._peek(list(map(slot_of_row, row_keys)), row_keys), strict=True):
             if record is None and row_key not in on_disk:  # it has left the memory while the worker read the others

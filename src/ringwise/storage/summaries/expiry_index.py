@@ -42,13 +42,12 @@ _SECOND_MAX = (1 << 8 * _SECOND_BYTES) - 1
 NO_SECOND = _SECOND_MAX + 1
 _decode = msgspec.msgpack.Decoder(list[bytes]).decode
 
-Page: TypeAlias = tuple[
-    list[bytes], list[bytes], bytes | None
-]  # row keys, the keys of their rows, and that of the next row
+# This is one read of the index: the due row keys, the keys of the index rows that have them, and the key of the next index row.
+Page: TypeAlias = tuple[list[bytes], list[bytes], bytes | None]
 
 
 class FrozenExpiryIndex:
-    """What a flush writes of the index."""
+    """The changes of the expiry index that one flush writes."""
 
     def __init__(self, kind: bytes, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
         self._kind = kind
@@ -57,7 +56,10 @@ class FrozenExpiryIndex:
         self._taken = taken  # keys of rows
 
     def runs(self) -> Iterator[Pairs]:
-        """The rows in ascending order, in short runs. A new row takes the place of an equal one that was taken."""
+        """Yields the new rows of the index, and the deletions of its used rows, in short ascending runs.
+
+        A new row overrides the deletion of a row with the same key.
+        """
         run: dict[bytes, bytes] = {}
         for key, value in merge(((key, b"") for key in sorted(self._taken)), self._new_rows()):
             if len(run) >= ROWS_AT_ONCE and key not in run:
@@ -76,18 +78,18 @@ class FrozenExpiryIndex:
 
 
 class KeyExpiryIndex:
-    """The index of one store."""
+    """Indexes row keys by the second in which tombstone collection has to check them. Entries are in memory and in the engine."""
 
     def __init__(self, engine: Engine, worker: Worker, kind: bytes = DUE) -> None:
         self._kind = kind
-        self.now_ms = 0  # by the wall clock, about
+        self.now_ms = 0  # about the time of the wall clock
         self.unflushed = 0  # entries that were added, and rows that were taken
         self.is_parking = False  # A member is away, so a record that is overdue may have no entry in this index.
         self.kept_from = NO_SECOND  # entries from this second on are not taken: expiries.py has yet to read them
         self._engine = engine
         self._worker = worker
         self._entries: dict[int, dict[bytes, None]] = {}  # since the last flush, by second
-        self._seconds: list[int] = []  # a heap of these
+        self._seconds: list[int] = []  # a heap of the seconds in `_entries`
         self._next_key: bytes | None = self._kind  # no row of the engine is before it; None: it has none
         self._taken: set[bytes] = set()  # keys of rows, which the next flush removes
         self._in_hand: tuple[list[bytes], list[bytes]] = [], []  # the entries from memory, and the keys of the rows
@@ -106,11 +108,19 @@ class KeyExpiryIndex:
         entries[row_key] = None
 
     def park(self, row_key: bytes, dead_ms: int) -> None:
-        """Adds an entry at a past second that follows from the name. So a key that dies often has one for each flush."""
+        """Adds an entry for a dead record, which is due at once.
+
+        The entry's second lies far in the past, and follows from a hash of the key. So a key that dies often gets only one
+        entry in each flush.
+        """
         self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
-        """Returns whether a write has to add an entry, if the record before it was due at `before_ms`."""
+        """Returns whether a write needs a new entry, given the new record's lifetime and the due time of the record before
+        it.
+
+        It does if the due time moves earlier, if the record outlives its key, or if the old entry may have been parked.
+        """
         return (
             life.due_ms < before_ms
             or life.lingers
@@ -118,18 +128,27 @@ class KeyExpiryIndex:
         )
 
     def find_first(self) -> bool:
-        """Reads the engine at a start, so that `first_ms` is known. Returns whether it has entries. Raises ReadFailed."""
+        """Finds the earliest entry in the engine at a start, so that `first_ms` is known.
+
+        Returns whether the engine has any entry. Raises ReadFailed.
+        """
         self._next_key = self.read(self._kind, -1, 0)[2]
         return self._next_key is not None
 
     @property
     def first_ms(self) -> int:
-        """The time of the earliest entry. That of the engine's is known only after a `take`."""
+        """Returns the due time of the earliest entry, or a time far in the future if there is none.
+
+        Entries in the engine count only once a read has found them, as in `take` or `find_first`.
+        """
         on_disk = _SECOND_MAX if self._next_key in (None, self._kind) else _second_in(self._next_key or b"")
         return 1000 * min([on_disk, *self._seconds[:1]])
 
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
-        """`then` gets about `limit` row keys that are due, the earliest first. They stay in the index until `drop_taken`."""
+        """Calls `then` with about `limit` row keys that are due by `until_ms`, the earliest first.
+
+        A worker reads them if they are in the engine. A flush still keeps these entries until `drop_taken` is called.
+        """
         self.now_ms = until_ms
         last = min(until_ms // 1000, self.kept_from - 1)
         if 0 < self._again_ms <= until_ms:
@@ -151,7 +170,7 @@ class KeyExpiryIndex:
         then(row_keys)
 
     def drop_taken(self) -> None:
-        """Removes the entries that were taken. The caller adds those that are still needed in the same turn."""
+        """Removes the entries of the last `take` for good. The caller has to add those that it still needs in the same turn."""
         self._taken.update(self._in_hand[1])
         self.unflushed += len(self._in_hand[1])
         self._in_hand = [], []
@@ -167,7 +186,7 @@ class KeyExpiryIndex:
         return self._frozen
 
     def flushed(self) -> None:
-        """The engine has the frozen entries."""
+        """Notes that a flush has stored the frozen entries, so that `take` looks for them in the engine from now on."""
         if self._frozen is not None:
             self._first_flushed = min(self._first_flushed, self._frozen.first_second)
             self._frozen = None
@@ -179,7 +198,10 @@ class KeyExpiryIndex:
             self._next_key = min(self._next_key or first, first)
 
     def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
-        """The entries of these seconds that are in memory, which stay there, and where `read` finds the others."""
+        """Returns the row keys in memory that are due in the seconds `first` to `last`, without removing them.
+
+        The second result is the key from which `read` finds the engine's entries of these seconds.
+        """
         row_keys: list[bytes] = []
         for entries in (self._frozen.entries if self._frozen else {}, self._entries):
             seconds = range(first, last + 1) if last - first < len(entries) else sorted(entries)
@@ -188,7 +210,12 @@ class KeyExpiryIndex:
         return row_keys, _key_of(self._kind, first)
 
     def read(self, start: bytes, last: int, limit: int) -> Page:
-        """In a worker: about `limit` entries of the engine, up to the second `last`."""
+        """Reads about `limit` entries from the engine, from the key `start` up to the second `last`. It may wait for the
+        disk.
+
+        Returns the due row keys, the keys of the index rows that had them, and the key of the next index row, or None if
+        there is none.
+        """
         row_keys: list[bytes] = []
         keys: list[bytes] = []
         rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)

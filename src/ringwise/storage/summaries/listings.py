@@ -36,7 +36,7 @@ TRIES_MAX = 8  # flushes are seconds apart
 
 
 class Entry(NamedTuple):
-    """A row. Only a listing that is `counted` has the last three."""
+    """One row of a listing. The last three fields are reliable only if the listing is `counted`."""
 
     slot: int
     row_key: bytes
@@ -48,7 +48,10 @@ class Entry(NamedTuple):
 
 @dataclass(slots=True)
 class Listing:
-    """`then` gets the entries and the position up to which they are complete, or None if they cannot be listed."""
+    """A request to list the rows with start <= position < end, and its progress.
+
+    `then` gets the entries, or None if they cannot be listed, and the position below which they are complete.
+    """
 
     start: int
     end: int
@@ -56,17 +59,17 @@ class Listing:
     wanted: bytes  # a byte for each slot; empty: all
     then: Callable[[list[Entry] | None, int], None]
     counted: bool = False
-    is_unreadable: bool = False  # the reason for None; else the store was too busy
+    is_unreadable: bool = False  # It tells why `then` got None: a failed read, or else a busy store.
     tries: int = 0
-    live: frozenset[bytes] = frozenset()  # when it began
-    flushes: int = 0  # that had ended then
+    live: frozenset[bytes] = frozenset()  # the live buckets when the listing began
+    flushes: int = 0  # how many flushes had ended then
     upto: int = 0
     rows: list[tuple[int, bytes]] = field(default_factory=list)  # (slot, row key)
     older: dict[bytes, Entry] = field(default_factory=dict)  # of records that were not in the memtable
 
 
 class Listings:
-    """The listings of one store, one at a time."""
+    """Lists rows with the checksums of their records, for repair and the scrub. The listings run one at a time."""
 
     def __init__(
         self,
@@ -89,21 +92,28 @@ class Listings:
         self.is_busy = False
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Lists (row key, digest), and corrects the leaves in the range if all its slots are wanted. False if too many listings
-        wait."""
+        """Queues a listing of about `limit` rows with start <= position < end. Returns False instead if too many are waiting.
+
+        `then` gets the (row key, checksum) pairs, or None after a failure, and the position below which they are complete. If
+        `wanted` is empty, which means all slots, the listing also corrects the Merkle leaves in its range.
+        """
         if len(self._waiting) >= LISTINGS_MAX:
             return False
         self.add(Listing(start, end, limit, wanted, partial(self._answer, start, not wanted, then)))
         return True
 
     def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
-        """Implements `Store.part_hashes`."""
+        """Begins to compute a Merkle hash for each run of 2 ** `part_bits` positions from `start` to `end`, within one slot.
+
+        `then` gets the hashes of the first parts, as far as about `limit` rows reach. Returns False if too many walks are
+        waiting.
+        """
         live = {prefix for prefix in self._summaries.live if not is_memory_row(prefix)}
         page = PartHashes(start, end, part_bits)
         return self._walks.rows(live, start, end, limit, b"", partial(page.answer, then), page=page)
 
     def records_in(self, slot: int) -> int:
-        """Implements `Store.records_in`."""
+        """Returns how many records the summaries count in a slot, over all buckets that are in the Merkle tree."""
         buckets = map(self._summaries.buckets.__getitem__, self._summaries.tree.buckets)
         return counts.unpack(sum(each.counts[slot] for each in buckets if slot in each.entries)).records
 
@@ -180,7 +190,10 @@ class Listings:
         self._end(listing, [entry for entry in entries if entry.digest])
 
     def _waits_for_pages(self, listing: Listing, record: bytes) -> bool:
-        """If so, the listing begins again when a worker has found the lifetime of this collection (S10)."""
+        """Returns whether the listing has to wait, because the record is a collection whose lifetime needs its pages (S10).
+
+        In that case a worker computes the lifetime, and the listing then begins again.
+        """
         if not listing.counted or type(record) is bytes or quick_lifetime(record) is not None:
             return False
         self._worker.submit(partial(lifetime, record), partial(self._begin_again, listing))
@@ -209,7 +222,9 @@ class Listings:
         then([(entry.row_key, entry.digest) for entry in entries], upto)
 
     def _correct_leaves(self, numbers: range, entries: list[Entry]) -> None:
-        """`entries` has all rows of these leaves."""
+        """Corrects the Merkle leaves with these numbers where they differ from `entries`, which must have all rows of the
+        leaves.
+        """
         summaries = self._summaries
         tree = self._summaries.tree
         wrong: dict[tuple[bytes, int], int] = {}  # by bucket and leaf: the difference between the rows and the tree
@@ -235,7 +250,7 @@ def _entry(slot: int, row_key: bytes, record: bytes, counted: bool) -> Entry:
 
 
 def _read(engine: Engine, rows: Sequence[tuple[int, bytes]], counted: bool) -> list[Entry]:
-    """The entries of records on the disk. A damaged one counts as a key, as most are."""
+    """Reads the rows' records from the engine, and returns their entries. A damaged record counts as one key, as most are."""
     entries = []
     for (slot, row_key), record in zip(rows, read_each(engine, [storage_key(*row) for row in rows]), strict=True):
         entry = Entry(

@@ -30,7 +30,10 @@ ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
 def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
-    """None if the record is not dead by then, or is that of a linearizable key or a large collection."""
+    """Returns what tombstone collection needs to remember of a record that is dead by `until_ms`, without its long values.
+
+    Returns None if the record is not dead by then, or belongs to a linearizable key or a large collection.
+    """
     # hot path
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
         return None
@@ -45,10 +48,11 @@ def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_m
 
 
 class KnownRemains:
-    """Of one store. The oldest remains make room for new ones.
+    """Caches the remains of dead records, and the keys of collected rows, so that tombstone collection need not read them
+    again.
 
-    Rows that are gone stay until the expiry index comes to them, and further ones are left out. The index takes the oldest
-    first, so to drop these would leave none that it needs.
+    The oldest remains make room for new ones. A row that is gone stays until the expiry index comes to it, and further such
+    rows are left out. The index takes the oldest first, so to drop these would leave none that it needs.
     """
 
     def __init__(self) -> None:
@@ -80,14 +84,14 @@ class KnownRemains:
             self._make_room()
 
     def take_gone(self, row_keys: Iterable[bytes]) -> set[bytes]:
-        """Forgets and returns those of these rows that are gone."""
+        """Returns those of the row keys that are known to be removed, and forgets them."""
         taken = self.gone.intersection(row_keys)
         self.gone -= taken
         self._gone_bytes -= _gone_size(taken)
         return taken
 
     def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains]:
-        """Forgets these rows, also in the reads under way, and returns their remains."""
+        """Forgets what is known of rows that were just written, also in the reads under way. Returns their former remains."""
         for unwritten in self.reading:
             unwritten.difference_update(written)
         self.take_gone(written)

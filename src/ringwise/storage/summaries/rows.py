@@ -4,7 +4,7 @@
     fe 'p' 000000 | second u40 | xxh3(value)     the same for the parked ones
     fe 's' 000000 | bucket 6 | slot u16          root u64 | packed counts, signed | the leaves, the first one last
     fe 't' 000000                                msgpack `Head`
-    fe 'y' 000000 | bucket 6 | group u16         the marks of expired keys (expired.py)
+    fe 'y' 000000 | bucket 6 | group u16         the notes of expired keys (expired.py)
 
 A flush writes the rows that have changed. These keys sort behind all storage keys, so release 0.3.0 does not see them. If it has
 flushed since, the position in the head is not that of the engine, and all summaries are made anew.
@@ -37,14 +37,14 @@ _CHECK_MASK = (1 << 64) - 1
 
 
 class Head(msgspec.Struct, array_like=True):
-    position: int = 0  # in the log, of the flush that wrote it
+    position: int = 0  # the log position of the flush that wrote this head
     check: int = 0  # the lower bits of the sum of all counts: a row that is missing or left over changes it
     unknown: bytes = b""  # a byte for each slot, without the zeros at the end
     scrub_slot: int = 0  # where the scrub goes on
-    scrubbed_ms: int = 0  # by the wall clock, when it last ended
+    scrubbed_ms: int = 0  # when the last pass of the scrub ended, by the wall clock
     has_void: bool = False  # the engine may have rows of flushed buckets, which are in no summary any more
-    counts_row_keys: bool = False  # in the sizes. Releases up to 0.5.0 did not
-    # All marked keys had expired by then. Releases up to 0.6.0 leave it out, and count the sizes of tombstones.
+    counts_row_keys: bool = False  # The sizes include the row keys. In releases up to 0.5.0 they did not.
+    # All noted keys had expired by then. Releases up to 0.6.0 leave it out, and count the sizes of tombstones.
     marked_ms: int | None = None
 
 
@@ -52,7 +52,9 @@ class FrozenSummaries:
     """The summaries as they were when a flush began. Make it when all rows are settled."""
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
-        """It completes the head."""
+        """Freezes the changed summaries for a flush, and fills in the rest of `head`. It also removes the empty bucket
+        summaries.
+        """
         self._expiry_index = summaries.expiry_index.freeze()
         self._parked = summaries.parked.freeze()
         self._expired = summaries.expired.freeze()
@@ -70,7 +72,9 @@ class FrozenSummaries:
             del summaries.buckets[prefix]
 
     def runs(self) -> Iterator[Pairs]:
-        """The rows in ascending order, in short runs. Empty runs only divide the work into steps."""
+        """Yields the rows of the summaries that the flush writes, in short ascending runs. An empty run only lets the caller
+        pause.
+        """
         yield from self._expiry_index.runs()
         yield from filter(None, self._parked.runs())
         for prefix, bucket in sorted(self._changed.items()):
@@ -94,14 +98,18 @@ def _row(prefix: bytes, bucket: FrozenBucket, slot: int) -> tuple[bytes, bytes]:
 
 
 def load(engine: Engine, summaries: Summaries) -> Head:
-    """Fills the summaries at a start. If they are not those of the engine's records, all slots are unknown."""
+    """Loads the stored summaries into `summaries` at a start, and returns their head row.
+
+    If they cannot be read or do not match the engine's records, all slots are marked unknown, so that the scrub rebuilds
+    them.
+    """
     try:
         _load_slots(engine, summaries)
         for row in _rows(engine, expired.KEYS):
             summaries.expired.load(*row)
         heads = engine.summaries(_HEAD_KEY, _HEAD_KEY + b"\0", 1)
         head = msgspec.msgpack.decode(heads[0][1], type=Head) if heads else Head()
-        if head.marked_ms is None:  # An earlier release has flushed last, and has not kept these marks up to date.
+        if head.marked_ms is None:  # An earlier release has flushed last, and has not kept these notes up to date.
             summaries.expired.clear(lambda _: True)
         for row in _rows(engine, expired.UNSIZED_KEYS):
             summaries.expired.load_unsized(*row)
@@ -132,7 +140,7 @@ def _load_slots(engine: Engine, summaries: Summaries) -> None:
 
 
 def _rows(engine: Engine, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """All whose keys are `kind`, followed by a bucket."""
+    """Yields the stored summary rows whose keys consist of `kind`, a bucket prefix, and more."""
     start = kind
     while page := engine.summaries(start, kind + HINTS.prefix, LOADED_ROWS):
         start = page[-1][0] + b"\0"

@@ -34,7 +34,10 @@ WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not b
 
 
 class Scrub:
-    """The scrub of one store."""
+    """Reads all records of a store slowly, in passes, to find damage and to correct the summaries.
+
+    Slots whose summaries are unknown come first.
+    """
 
     def __init__(
         self,
@@ -52,16 +55,16 @@ class Scrub:
         self._listings = listings
         self._interval_ms = interval_ms
         self._clock_ms = clock_ms
-        self._slot = head.scrub_slot % ALL_SLOTS  # the next one of the pass; 0: none is under way
+        self._slot = head.scrub_slot % ALL_SLOTS  # the next slot of the pass, or 0 between passes
         self._ended_ms = head.scrubbed_ms
-        self._is_wanted = False  # a pass, before its time
+        self._is_wanted = False  # A pass is wanted before its time.
         self._account = account
         self._page_keys = 1
         self._unreadable_upto = 0  # unknown slots before this one wait
-        self._again_ms = 0.0  # until then
+        self._again_ms = 0.0  # They wait until this time.
         self._healings = 0  # a listing that began before the last one may have failed in vain
-        self._damaged_slots: set[int] = set()  # that it has not read to their end
-        self._unflushed = 0  # records of unknown slots
+        self._damaged_slots: set[int] = set()  # slots with damage that are not yet read to their end
+        self._unflushed = 0  # records of unknown slots that were read since the last flush
 
     @property
     def backlog(self) -> Backlog:
@@ -82,17 +85,17 @@ class Scrub:
         self._wall_ms = wall_ms
 
     def try_unreadable(self) -> None:
-        """The unknown slots that could not be read need not wait any longer."""
+        """Lets the scrub retry the slots that it could not read at once, because their damage may be healed now."""
         self._again_ms = 0.0
         self._healings += 1
 
     def freeze(self, position: int) -> Head:
-        """The head for a flush up to this position of the log."""
+        """Returns the head row of the summaries, with the scrub's progress, for a flush up to this log position."""
         self._unflushed = 0
         return Head(position, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
 
     def step(self) -> None:
-        """Asks for the next page, if it is time."""
+        """Requests a listing of the next rows to scrub, if a pass is due or a slot is unknown, and the time budget allows it."""
         summaries = self._summaries
         now_ms = self._clock_ms()
         if self._listings.is_busy or not summaries.live:
@@ -127,7 +130,10 @@ class Scrub:
         self._listings.add(listing)
 
     def _is_pass_due(self) -> bool:
-        """Also if the last one has ended in the future, by a clock that was wrong."""
+        """Returns whether a pass is under way or should begin. It never does before the time of the wall clock is known.
+
+        A pass is also due if the last one has ended far in the future, by a clock that was wrong.
+        """
         return bool(
             self._wall_ms
             and (self._slot or self._is_wanted or abs(self._wall_ms - self._ended_ms) >= self._interval_ms)
@@ -163,7 +169,10 @@ class Scrub:
         self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
 
     def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
-        """A summary that is known says more than a damaged record, and stays."""
+        """Replaces the summaries of these slots by those that the scrub has `found`, and marks the slots as known and ready.
+
+        A slot with a damaged record keeps its summary if that is known, because the summary says more than the record.
+        """
         summaries = self._summaries
         unknown = self._summaries.unknown
         names = {(slot, prefix) for slot in found if slot in slots for prefix in found[slot]}
@@ -184,7 +193,9 @@ class Scrub:
         summaries.tree.ready[slots.start : slots.stop] = b"\1" * len(slots)
 
     def _skip(self, slot: int) -> None:
-        """The slot cannot be listed."""
+        """Reports a slot that cannot be read as damaged, and moves past it. A slot with an unknown summary is tried again
+        later.
+        """
         summaries = self._summaries
         self.damaged.append((slot, b""))
         self._account.spend(cost_ms(PAGE_KEYS))
@@ -195,7 +206,7 @@ class Scrub:
         self._pass_on(slot, slot + 1)
 
     def _pass_on(self, first: int, end: int) -> None:
-        """These slots were read. That counts for the pass if they are its next ones."""
+        """Advances the pass to the slot `end`, if its next slot is among the slots first <= slot < end that were just read."""
         if first <= self._slot < end and self._is_pass_due():
             self._is_wanted &= bool(self._slot)
             self._slot = end % ALL_SLOTS

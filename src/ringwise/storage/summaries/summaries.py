@@ -69,7 +69,11 @@ Tables: TypeAlias = list[dict[bytes, bytes]]
 
 
 class Summaries:
-    """The summaries of all buckets of one store."""
+    """Keeps the Merkle tree, the counts and the expiry index of a store up to date with its records.
+
+    Each write first goes into a journal. To *fold* the journal updates the tree, and the counts of plain values. Any other
+    row is then *unsettled*, until `settle` has updated its counts and its expiry entry.
+    """
 
     def __init__(
         self,
@@ -89,7 +93,7 @@ class Summaries:
         self.ended = 0  # So many incarnations with rows have become void.
         # The slot of each row in the memtable whose record has pages, or replaces one that had (storage/pages/flush.py).
         self.paged: dict[bytes, int] = {}
-        self.shrunk_bytes = 0  # that records have lost since the start, by a change or their removal
+        self.shrunk_bytes = 0  # bytes that records have lost since the start, by a change or their removal
         self.live: frozenset[bytes] = frozenset()
         self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
         self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
@@ -102,13 +106,14 @@ class Summaries:
         self._journal: tuple[list[Any], ...] = (
             self.written_slots, self.written_row_keys, self.written_before, self.written_records
         )  # fmt: skip
-        # Slot, and the checksum that the tree has. The store leaves the writes of these rows out of the journal.
+        # These unsettled rows were written again. Each has its slot, and the checksum that the tree still has. The store
+        # leaves their further writes out of the journal.
         self.aside: dict[bytes, tuple[int, bytes]] = {}
         self.folded: set[bytes] | None = None  # row keys, while a listing is under way (listings.py)
         # The scrub makes one slot anew at a time. By bucket, these are the summaries of its rows before a position.
         self.scrubbed: dict[bytes, SlotSummary] = {}
         self.scrubbed_upto = 0
-        # Slot, counts and due time as they were, and the greater size before and after the first write.
+        # Each row has its slot, its old counts, its old due time, and the greater of its sizes before and after the first write.
         self._unsettled: OrderedDict[bytes, tuple[int, int, int, int]] = OrderedDict()
         self._is_void: Callable[[bytes], bool] = lambda _: False
         self._layers = layers  # the tables of memory, newest first
@@ -118,8 +123,11 @@ class Summaries:
     # -- buckets and slots
 
     def set_live_buckets(self, live: frozenset[bytes], is_void: Callable[[bytes], bool] | None) -> None:
-        """Only the `live` incarnations are in the tree. The summaries of void ones end; others may be live after a newer
-        topology document."""
+        """Sets the prefixes of the buckets that are in use. Only these buckets are in the Merkle tree.
+
+        The summaries of the buckets that `is_void` accepts, which were emptied or dropped, are discarded; None keeps the
+        previous test. Any other bucket keeps its summary, because a newer topology document may make it live.
+        """
         self.fold()
         self.live = live
         self._is_void = is_void or self._is_void
@@ -137,7 +145,9 @@ class Summaries:
             self.void.add_unknown()
 
     def bucket_of(self, prefix: bytes) -> BucketSummary | None:
-        """None if such rows are in no summary."""
+        """Returns the summary of the bucket with this prefix, and creates it if needed. Returns None for hints and ended
+        buckets.
+        """
         if prefix not in self.live and (prefix == HINTS.prefix or self._is_void(prefix)):
             return None
         bucket = self.buckets.get(prefix)
@@ -148,7 +158,10 @@ class Summaries:
         return bucket
 
     def doubt(self, slot: int) -> None:
-        """An unknown record of the slot was replaced, so its summary has to be made anew."""
+        """Marks the summary of a slot as unknown, so that the scrub rebuilds it from the records.
+
+        That is needed, for example, when a write has replaced a record that could not be read.
+        """
         self.unknown[slot] = 1
         self.tree.forget(slot)
         if self.scrubbed_upto >> POSITION_BITS == slot:
@@ -166,7 +179,10 @@ class Summaries:
                 self.tree.roots[slot] ^= change.root
 
     def add_ingested(self, slot: int, prefix: bytes, change: SlotSummary, lifetimes: Mapping[bytes, Lifetime]) -> None:
-        """Adds new rows that pass the memtable by. `lifetimes` has those of them, by row key, that do not live for ever."""
+        """Adds the summary of new rows that bypass the memtable, and enters those that will end into the expiry index.
+
+        `lifetimes` has, by row key, the lifetime of each such row that does not live for ever.
+        """
         self.add(slot, prefix, change)
         if self.scrubbed_upto >> POSITION_BITS == slot:
             self._begin_scrubbed_slot()
@@ -178,7 +194,11 @@ class Summaries:
                 self.note_expiry(row_key, NEVER, life)
 
     def counts(self, prefix: bytes, wanted: bytes) -> Counts | None:
-        """Of a bucket in the `wanted` slots, without the rows that are not settled. None if some slots are not ready."""
+        """Returns the counts of a bucket in the `wanted` slots, without the changes of unsettled rows.
+
+        `wanted` has a byte for each slot, and the result is None if the summary of a wanted slot is not ready. With b"", it
+        returns the bucket's total, ready or not.
+        """
         if not wanted:
             return counts.unpack(self.buckets[prefix].total if prefix in self.buckets else 0)
         if 0 in self.tree.ready and not self.tree.all_ready(wanted):
@@ -187,7 +207,11 @@ class Summaries:
         return counts.unpack(sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot))))
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Implements `Store.sizes_of`. It settles no row, and takes each new one that is unsettled for a key."""
+        """Returns an estimate of (keys, bytes) for each bucket prefix. The keys are None if none is counted, but a slot is
+        not ready.
+
+        It settles no row, and counts each new unsettled row as a key.
+        """
         self.fold()
         totals = {each: counts.unpack(self.buckets[each].total if each in self.buckets else 0) for each in prefixes}
         keys = {prefix: each.keys for prefix, each in totals.items()}
@@ -204,14 +228,17 @@ class Summaries:
         return sum(bucket.memory_bytes for bucket in self.buckets.values()) + MARK_BYTES * self.expired.count
 
     def flushed(self) -> None:
-        """Notes that the engine has the frozen summaries."""
+        """Notes that the running flush has stored the frozen summaries in the engine."""
         self.expiry_index.flushed()
         self.parked.flushed()
         for bucket in self.buckets.values():
             bucket.flushed()
 
     def occupied(self, prefix: bytes) -> bytes:
-        """A byte for each slot: 0 if the bucket surely has no row there. Empty if it may have rows in many."""
+        """Returns a byte for each slot, which is 0 if the bucket surely has no row there, and otherwise 1.
+
+        Returns b"", which stands for all slots, if the bucket is not live or may have rows in more than SPARSE_SLOTS.
+        """
         bucket = self.buckets.get(prefix)
         used = (bucket.entries, self.written_slots) if bucket else (self.written_slots,)
         if prefix not in self.live or max(map(len, used)) > SPARSE_SLOTS:
@@ -222,12 +249,19 @@ class Summaries:
         return bytes(slots)
 
     def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
-        """Implements `Store.with_keys`. A `memory` bucket has no roots, so none of its slots is left out."""
+        """Finds the slots in which a bucket may have living keys, so that a scan from `start` to `end` can skip the others.
+
+        Returns a byte for each slot (1: to be read), the position up to which these bytes hold, and the Merkle roots of the
+        skipped slots that have only dead records. The position is reached after `limit` slots to read.
+
+        The bytes are empty, and nothing is skipped, unless most of the bucket's records are dead. A `memory` bucket has no
+        roots, so none of its slots is skipped.
+        """
         bucket = self.buckets.get(prefix)
         expired = self.expired.by_slot(prefix)
         total = counts.unpack(bucket.total if bucket else 0)
         dead = total.records - total.keys + self.expired.count_in(prefix)
-        is_set_back = self.expiry_index.now_ms < self.expired.latest_ms  # Marked keys may be alive again by this clock.
+        is_set_back = self.expiry_index.now_ms < self.expired.latest_ms  # Noted keys may be alive again by this clock.
         if bucket is None or dead <= max(limit, total.records // 2) or is_set_back or is_memory_row(prefix):
             return bytearray(), end, {}
         slots = self.tree.ready.translate(b"\1" + bytes(255))
@@ -249,19 +283,22 @@ class Summaries:
 
     @property
     def unsettled(self) -> int:
-        """The number of these rows."""
+        """Returns the number of written rows whose counts and expiry entries are not yet updated."""
         return len(self._unsettled)
 
     @property
     def is_behind(self) -> bool:
-        """Says whether so many rows are unsettled that `keep_up` should run soon. More may wait while writes come."""
+        """Returns whether so many rows are unsettled that `keep_up` should run soon. The limit is higher while writes come."""
         return len(self._unsettled) > (8 if self._is_idle(self._clock_ms()) else 32) * SETTLE_RUN
 
     def _is_idle(self, now_ms: float) -> bool:
         return not self.written_row_keys and now_ms - self._written_ms > IDLE_MS
 
     def keep_up(self) -> bool:
-        """Folds the changes since the last call, and settles rows at the limited rate. False if next to no time has passed."""
+        """Folds the journal and settles some rows, at a limited rate. While writes come, it lets a few changes gather first.
+
+        Returns False if next to no time has passed since it last did such work.
+        """
         now_ms = self._clock_ms()
         passed_s = (now_ms - self._settled_ms) / 1000
         allowed = int(passed_s * SETTLED_PER_S)
@@ -272,7 +309,7 @@ class Summaries:
         return allowed > 0
 
     def fold(self, limit: int = maxsize) -> bool:
-        """Folds up to `limit` changes into the tree, and returns whether it has all of them."""
+        """Applies up to `limit` writes from the journal to the Merkle tree. Returns whether the journal is empty now."""
         self._take_up(list(self.aside))
         return self._fold(limit)
 
@@ -285,7 +322,9 @@ class Summaries:
             self._fold(maxsize)
 
     def _put_aside(self) -> None:
-        """Takes the changes of unsettled rows out of the journal."""
+        """Moves the writes of rows that are already unsettled from the journal to `aside`, where each row counts as one
+        change.
+        """
         # hot path
         aside = self.aside
         rows = self._unsettled
@@ -301,7 +340,10 @@ class Summaries:
             column[:] = compress(column, map(not_, is_again))
 
     def _take_up(self, row_keys: Iterable[bytes]) -> None:
-        """Puts what is aside of these rows back, as one change for each. A void row may be gone."""
+        """Moves those of the rows that are in `aside` back into the journal, each as one change up to its present record.
+
+        A row of an emptied bucket may be gone from the memtable, and then counts as removed.
+        """
         for row_key in filter(self.aside.__contains__, row_keys) if self.aside else ():
             slot, before = self.aside.pop(row_key)
             change = slot, row_key, before, self._layers()[0][slot].get(row_key, b"")[CHECKSUM]
@@ -388,7 +430,11 @@ class Summaries:
         return not self.written_row_keys
 
     def settle(self, limit: int) -> bool:
-        """Folds the journal, and settles up to `limit` rows. Returns whether the counts and the index now have all changes."""
+        """Folds the journal, and updates the counts and expiry entries of up to `limit` unsettled rows, for about a
+        millisecond.
+
+        Returns whether no unsettled row is left.
+        """
         self._fold_before_settling(islice(self._unsettled, limit))
         deadline_ms = self._clock_ms() + SETTLE_MS if self._unsettled else 0.0
         for count in range(1, 1 + min(limit, len(self._unsettled))):
@@ -398,14 +444,17 @@ class Summaries:
         return not self._unsettled
 
     def settle_rows(self, row_keys: Collection[bytes]) -> None:
-        """The same for these rows."""
+        """Folds the journal, and updates the counts and expiry entries of these rows, if they are unsettled."""
         self._fold_before_settling(row_keys)
         for row_key in row_keys if self._unsettled else ():
             if (before := self._unsettled.pop(row_key, None)) is not None:
                 self._settle(row_key, before)
 
     def _settle(self, row_key: bytes, before: tuple[int, int, int, int]) -> int:
-        """Returns the length of the record."""
+        """Updates the counts and the expiry index for one row's present record, and returns the length of that record.
+
+        `before` is the row's entry from `_unsettled`. For a row that is in no summary, it returns 0.
+        """
         slot, counted, due_ms, size = before
         record = self._layers()[0][slot].get(row_key, b"")  # A void row may be gone. One that is held is flushed (S13).
         if type(record) is not bytes and has_pages(record):
@@ -429,7 +478,11 @@ class Summaries:
         return len(record)
 
     def _lifetime_or_guess(self, slot: int, record: bytes) -> Lifetime:
-        """The scrub corrects a guess, and has a worker read the pages for that."""
+        """Returns a collection's lifetime if that needs no read of pages. Otherwise it guesses that the collection lives for
+        ever.
+
+        After a guess, the slot's summary is unknown. The scrub then corrects it, and has a worker read the pages.
+        """
         if (life := quick_lifetime(record)) is None:
             self.doubt(slot)
         return life or FOR_EVER
