@@ -82,7 +82,9 @@ class BucketView:
         self.topology = node.topology
         self.now = node.now
         self.dirty = node.dirty
-        self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
+        self.config = node.config  # These are copied because `__getattr__` is slow.
+        self.rng = node.rng
+        self.scripts = node.scripts
         self.fibers = node.fibers
         self.slices = node.slices
         self.quotas = node.quotas

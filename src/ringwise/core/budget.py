@@ -16,7 +16,8 @@ URGENT = 1.5  # as an extra share: next to no pauses
 SAVED_MS_MAX = 20.0  # so a job that has rested begins without a burst
 DEBT_MS_MAX = 1_200.0  # the node may have stood still during a job
 # Threads and peers do much of the work, so most jobs pay by these estimates.
-KEY_MS, MEBIBYTE_MS = 0.05, 15.0
+KEY_MS = 0.05
+MEBIBYTE_MS = 15.0
 LOAD_MAX = 0.5  # an event loop that is busy for more of the time has none to spare: requests would begin to queue
 LOAD_HALF_LIFE_MS = 100.0
 
@@ -90,7 +91,8 @@ class Account:
         self._balance_ms = max(self._balance_ms, min(self._balance_ms + time_ms, saved_ms_max))
 
     def _update(self) -> None:
-        self._balance_ms, self._updated_ms = self.balance_ms, self._clock_ms()
+        self._balance_ms = self.balance_ms
+        self._updated_ms = self._clock_ms()
 
 
 def cost_ms(keys: float, size_bytes: int = 0) -> float:

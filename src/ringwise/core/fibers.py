@@ -104,7 +104,8 @@ class Fibers:
         A greenlet inherits the depth of the stack that starts it. If fibers made fibers, that depth would grow without end.
         """
         maker = self._maker = self._maker or greenlet(_make_fibers)
-        maker.parent, made = getcurrent(), list[Fiber]()
+        maker.parent = getcurrent()
+        made: list[Fiber] = []
         maker.switch(made)
         return made.pop()
 
@@ -199,7 +200,8 @@ def wait_for_each(
     def note(item: K, count: int, go_on: Work, outcome: object = None) -> None:
         nonlocal has_failed
         if not has_failed:
-            outcomes[item], has_failed = outcome, until_failure and isinstance(outcome, Failure)
+            outcomes[item] = outcome
+            has_failed = until_failure and isinstance(outcome, Failure)
             if has_failed or len(outcomes) == count:
                 go_on()
 

@@ -19,7 +19,8 @@ from typing import TypeAlias
 
 EVERY_KEY = b"*"
 PATTERN_BYTES_MAX = 4096  # the work for a key grows with it
-EXPRESSION_BYTES_MAX, RUN_MAX = 256, 32  # of a pattern for a regular expression, and of the runs that it looks for
+EXPRESSION_BYTES_MAX = 256  # A longer pattern gets an automaton instead of a regular expression.
+RUN_MAX = 32  # So does a pattern with a longer run after a star.
 
 Matches = Callable[[bytes], object]
 _Element: TypeAlias = list[int]  # the bytes that it matches: where each range of them begins, and the byte behind it

@@ -239,7 +239,8 @@ class TopologyRequests(NodeProtocol):
             done(NotReady())
             return
         try:
-            members, change = members_on(document, name), kind(document, name, self._peers.is_up)
+            members = members_on(document, name)
+            change = kind(document, name, self._peers.is_up)
         except ChangeRefused as refusal:
             done(Refused(refusal.reason))
             return

@@ -122,7 +122,8 @@ class TurnClock:
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
         if self._was_paused or delay_ms >= (SLOWNESS_MAX - 1) * DELAY_MS_PER_TIMEOUT:
-            self._was_paused, self._resumed_ms = False, self.now_ms
+            self._was_paused = False
+            self._resumed_ms = self.now_ms
 
     def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
         """Notes the factor by which a peer at long work prolongs its timeouts, so that this node waits as long for answers.
@@ -182,7 +183,9 @@ class TurnClock:
 
         `right_ms` is the right time minus the monotonic time.
         """
-        self._majority_offset_ms, self.skew_ms, self.jumped = right_ms, round(skew_ms), False
+        self._majority_offset_ms = right_ms
+        self.skew_ms = round(skew_ms)
+        self.jumped = False
         self.begin(self.machine_ms, self.now_ms)
 
     def right(self) -> None:

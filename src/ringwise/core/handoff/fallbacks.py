@@ -134,7 +134,8 @@ class Fallbacks(NodeProtocol):
         It prefers an owner on this machine, and then one whose own machine has no available fallback node.
         """
         domain = self.failure_domain(replicas)
-        own, served = domain(self._peers.me), set(map(domain, self.available(replicas)))
+        own = domain(self._peers.me)
+        served = set(map(domain, self.available(replicas)))
         return min(owners, key=lambda owner: (domain(owner) != own, domain(owner) in served), default=None)
 
     def _is_available(self, node: NodeId, reading: bool) -> bool:

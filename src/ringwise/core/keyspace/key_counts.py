@@ -175,7 +175,8 @@ class _Count(NodeProtocol):
         self._reporter = reporter
         self._job = job
         self._counted_buckets = buckets
-        self._id, self._began_ms = self._peers.next_id(), self._now.now_ms
+        self._id = self._peers.next_id()
+        self._began_ms = self._now.now_ms
         self._epoch = topology.epoch
         self._owner_set = topology.owner_set[:]
         self._questions: dict[NodeId, Question[Report]] = {}  # Their reports are not in the census yet.

@@ -34,21 +34,24 @@ class KeyLister(NodeProtocol):
 
     def _name_keys(self, link: Link, message: messages.Scan) -> None:
         topology = self._topology
-        first = message.start >> POSITION_BITS
-        last = (message.end - 1) >> POSITION_BITS
         reply = partial(self._reply, link, message.id)
         refused = 0
         if message.epoch > topology.epoch:
             refused = messages.BEHIND
-        elif message.bucket not in self._buckets.live or (
-            message.epoch < topology.changed_max
-            and message.epoch < max(islice(topology.changed, first, last + 1), default=0)
-        ):
+        elif message.bucket not in self._buckets.live or self._has_moved(message):
             refused = messages.STALE
         elif not self.list_keys(message, reply):
             refused = messages.OVERLOADED
         if refused:
             self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
+
+    def _has_moved(self, message: messages.Scan) -> bool:
+        """Returns whether a slot in the range of the message has changed owners since the message's epoch."""
+        if message.epoch >= self._topology.changed_max:
+            return False
+        first = message.start >> POSITION_BITS
+        last = (message.end - 1) >> POSITION_BITS
+        return message.epoch < max(islice(self._topology.changed, first, last + 1), default=0)
 
     def _reply(self, link: Link, request_id: int, listed: ScanReply) -> None:
         self._peers.post(link, encode(structs.replace(listed, id=request_id)))

@@ -54,9 +54,8 @@ class Quotas(NodeProtocol):
         """Begins to count the buckets that are due, if this node is the first live member. Returns when to run again."""
         topology = self._topology
         now_ms = self._now.now_ms
-        if not (
-            self._limits and topology.formed and is_first(tuple(topology.members), self._peers.me, self._peers.is_up)
-        ):
+        has_quotas = self._limits and topology.formed
+        if not (has_quotas and is_first(tuple(topology.members), self._peers.me, self._peers.is_up)):
             return inf
         if now_ms < (due_ms := max(self._next_ms, min(self._due_ms.values()))):
             return due_ms

@@ -170,7 +170,8 @@ class _NameFinder(NodeProtocol):
         level = self._query.level
         topology.check_member(self._peers.me)
         bucket.check()
-        first, last = self._query.start >> POSITION_BITS, bucket.slots.stop
+        first = self._query.start >> POSITION_BITS
+        last = bucket.slots.stop
         if len(topology.members) > MEMBERS_ASKED_MAX:
             last = min(last, first + SLOTS_ASKED)
         needs = []

@@ -17,7 +17,8 @@ from ringwise.core.local.interface import LogFailed, Store
 from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
 from ringwise.core.turn_end import TurnEnd
 
-CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
+CHUNK_ROWS_MAX = 256
+ROW_BYTES_MAX = 16 * 1024  # A larger record begins a new chunk.
 
 
 class Journal:

@@ -53,7 +53,7 @@ class LockedGroups:
 
     def is_locked_by_other(self, decision: bytes, group: bytes) -> bool:
         name = lock_name(group)
-        return any(name in lock.names and leaseholder != decision for leaseholder, lock in self.locks.items())
+        return any(name in lock.names and other != decision for other, lock in self.locks.items())
 
     def is_awaited(self, lock: GroupLock) -> bool:
         return not (lock.names.isdisjoint(self._steps) and lock.names.isdisjoint(self._behind_sets))

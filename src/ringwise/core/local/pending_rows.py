@@ -94,11 +94,8 @@ class PendingRows:
         chunk = decode_chunk(changes)
         find = self._store.find
         for slot, row_key, base, record in zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True):
-            if (
-                record
-                and only in (b"", row_key)
-                and ((own := find(slot, row_key)) is None or own[CHECKSUM] == base[CHECKSUM])
-            ):
+            is_concerned = record and only in (b"", row_key)
+            if is_concerned and ((own := find(slot, row_key)) is None or own[CHECKSUM] == base[CHECKSUM]):
                 return True
         return False
 

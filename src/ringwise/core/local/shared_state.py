@@ -61,7 +61,8 @@ class SharedState:
         self.now = self.peers.now
         self.journal = Journal(self.store, self.peers.turn)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
-        self.synced_log, self.guarded = SyncedLog(self.store, self.peers.turn), GuardedKeys()
+        self.synced_log = SyncedLog(self.store, self.peers.turn)
+        self.guarded = GuardedKeys()
         self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
         self.late_writes = LateWrites(self.journal, self.dots, self.synced_log)

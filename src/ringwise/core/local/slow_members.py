@@ -22,7 +22,8 @@ from ringwise.core.peers.delays import PeerDelays
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, SlowDisk
 
-TELL_EVERY_MS, KNOWN_FOR_MS = 500, 2_000
+TELL_EVERY_MS = 500  # A node with a slow disk says so at this interval.
+KNOWN_FOR_MS = 2_000  # A finding counts for so long, unless it is repeated.
 GRADES_MS = 0, 250, 1_000  # These tell a busy member from one that hardly works, if several are slow.
 # A member gets a note when so many rounds of probes have found such a delay. That takes five seconds, or more on busy nodes.
 NOTED_ROUNDS, NOTED_DELAY_MS = 50, 100

@@ -97,7 +97,8 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
                 self.sets = [*map(topology.in_scope, numbers, repeat(self.replicas.scope))]
             else:
                 self.sets = picker(numbers)(topology.sets)
-            self.replicas, self.is_mixed = self.sets[0], numbers.count(numbers[0]) < len(slots)
+            self.replicas = self.sets[0]
+            self.is_mixed = numbers.count(numbers[0]) < len(slots)
         self.tally = Tally(self.sets, self.need, reading)
 
     def end_log_wait(self) -> None:

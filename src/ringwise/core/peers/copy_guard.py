@@ -168,7 +168,9 @@ class CopyGuard:
         is_own = copy is not None and copy.member == me and (hello.node != me or self._is_at_recorded_address(hello))
         if is_own and not self._has_served:
             if isinstance(copy, Outdated | Duplicate):
-                self.verdict, self.witness, self.witness_heals = copy, hello.name, origin.heals
+                self.verdict = copy
+                self.witness = hello.name
+                self.witness_heals = origin.heals
                 if origin.addresses.get(me) != self._topology.members[me].address:
                     self.rival_address = origin.addresses.get(me)
                 self._break_links(*self._processes.values())

@@ -95,7 +95,8 @@ class DiskMarks:
         """
         self._file = file
         self._random_bytes = random_bytes
-        self._saved, self._known = file.lineage, dict(file.lineage.known)
+        self._saved = file.lineage
+        self._known = dict(file.lineage.known)
         self._peers.timers.add(self._go_on, self._changed)
 
     @property
@@ -259,7 +260,8 @@ class DiskMarks:
         must_save = self._must_save
         self._must_save = False
         if witnesses or ((must_save or self._awaited) and lineage != self._saved):
-            self._is_saving, self._began_ms = True, self._peers.now.now_ms
+            self._is_saving = True
+            self._began_ms = self._peers.now.now_ms
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
 
     def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
@@ -281,7 +283,8 @@ class DiskMarks:
         self._save_ms = self._peers.now.now_ms + self._gap_ms
         if witnesses:
             if witnesses is not self._witnesses:
-                self._witnesses, self._first = witnesses, lineage.last.counter
+                self._witnesses = witnesses
+                self._first = lineage.last.counter
             self._told.clear()
         awaited = self._awaited
         self._awaited = {}

@@ -124,7 +124,9 @@ class KeptReplies:
         return partial(self._ask, reader)
 
     def _ask(self, reader: _Reader, then: Then) -> None:
-        reader.id, reader.then, reader.asked_ms = self._peers.next_id(), then, self._now.now_ms
+        reader.id = self._peers.next_id()
+        reader.then = then
+        reader.asked_ms = self._now.now_ms
         if (link := self._peers.links.get(reader.ticket.owner)) is None:
             self.deliver(reader, Busy(LOST))
         else:
@@ -133,7 +135,9 @@ class KeptReplies:
 
     def deliver(self, reader: _Reader, piece: bytes | Failure) -> None:
         self._peers.end_in_background(reader.ticket.owner, reader.id)
-        then, reader.then, reader.number = reader.then, None, reader.number + 1
+        then = reader.then
+        reader.then = None
+        reader.number += 1
         assert then is not None
         then(piece)
 

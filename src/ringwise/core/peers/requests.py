@@ -142,7 +142,8 @@ class Peers:
         self._with_windows.add(peer)
         window.end(request.id)  # the caller may repeat a request
         large = len(frame) >= self._large
-        if link.ready() and not window.has_keys(request.row_keys) and not (large and (window or not window.has_room())):
+        may_pass_queue = link.ready() and not window.has_keys(request.row_keys)
+        if may_pass_queue and not (large and (window or not window.has_room())):
             if len(frame) < HUGE_BYTES or peer in self._unavailable:
                 self._send(link, window if large else None, request, frame)
                 return True

@@ -114,7 +114,8 @@ class Scripts:
         self._peers.post(link, encode(ScriptsReply(message.id, sorted(found))))
 
     def _forget(self) -> None:
-        self._loaded, self._seen = _Texts(), _Texts()
+        self._loaded = _Texts()
+        self._seen = _Texts()
 
     def _ask(self, flush: bool, loaded: list[bytes], wanted: list[bytes], done: Callable[[], None]) -> None:
         peers = self._peers

@@ -43,8 +43,9 @@ from ringwise.core.replication.shown import Shown
 from ringwise.core.sink import Sink
 
 REPEATS_MAX = 3  # So many repetitions follow at once, without a pause.
-# Request timeouts for which an unknown outcome waits for late owners, and between two tries. By then, TCP has given a link up.
-PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 10, 0.25
+# An unknown outcome waits for late owners for so many request timeouts. By then, TCP has given a link up.
+PATIENCE_TIMEOUTS = 10
+PAUSE_TIMEOUTS = 0.25  # request timeouts between two tries
 _REPLYING = frozenset((COMMANDS, BUNDLE, *REPLYING))
 # These steps need no receipt: they may run twice, and their callers repeat them.
 _HARMLESS_TWICE = frozenset((READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED))

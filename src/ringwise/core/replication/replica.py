@@ -500,11 +500,8 @@ class Replica(NodeProtocol):
         """
         if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
             self._written(link, message, position)
-            if (
-                self._pending_groups
-                and type(message) is messages.Sets
-                and self._pending_among([chunk.row_keys[position]])
-            ):
+            may_meet_transaction = self._pending_groups and type(message) is messages.Sets
+            if may_meet_transaction and self._pending_among([chunk.row_keys[position]]):
                 self._late_write(link, message).pending.append(position)
 
     def _refusal(self, message: Write) -> int:

@@ -23,8 +23,9 @@ from ringwise.core.replication.reads.batch import About, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import NULL_SINK, FanOut, Sink, Then
 
-# Both are in request timeouts. The changes of a coordinator that has died end within three (R17).
-PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 4, 0.25
+# A read tries for so many request timeouts. The changes of a coordinator that has died end within three (R17).
+PATIENCE_TIMEOUTS = 4
+PAUSE_TIMEOUTS = 0.25  # request timeouts between two tries
 
 
 class _HasWaited(FanOut):

@@ -94,11 +94,8 @@ class ReadRepair(NodeProtocol):
             batch.sinks[position].found(batch.indexes[position], others[0])
             return
         record = batch.records[position]
-        if (
-            is_synced
-            and any(map(needs_conversion, answers := (record, *others)))
-            and not any(map(has_linearizable_flag, answers))
-        ):
+        has_old_format = is_synced and any(map(needs_conversion, (record, *others)))
+        if has_old_format and not any(map(has_linearizable_flag, (record, *others))):
             self._answer_unconverted(batch, position, others)
             return
         if batch.without_copy and others and not batch.owned:
@@ -277,11 +274,8 @@ class ReadRepair(NodeProtocol):
 
         A large value is repaired at most once in REPAIR_MS, so True also starts that pause.
         """
-        if (
-            batch.owned
-            and batch.records[position]
-            and self._store.find(batch.slots[position], batch.row_keys[position]) == b""
-        ):
+        had_record = batch.owned and batch.records[position]
+        if had_record and self._store.find(batch.slots[position], batch.row_keys[position]) == b"":
             return False  # S7: it has evicted its record during the read, maybe after a later write
         if type(record) is bytes:
             return not is_excerpt(record)

@@ -202,11 +202,8 @@ class WriteCoordinator(NodeProtocol):
         blind = blind or (write.context is None and not write.tombstone)
         given = key, write, level, sink, index, bucket
         again = partial(resume_write, sink, index, self.write, *given, stamp=stamp, blind=blind, has_waited=True)
-        if (
-            self._locked.may_delay_sets
-            and not (has_waited or write.derived)
-            and self._locked.delays_set(slot, row_key, again)
-        ):
+        may_wait_for_lock = self._locked.may_delay_sets and not (has_waited or write.derived)
+        if may_wait_for_lock and self._locked.delays_set(slot, row_key, again):
             return
         batch = self.batch_for(slot, row_key, level, blind, again, sink, index, bucket)
         if batch is None:
@@ -412,7 +409,8 @@ class WriteCoordinator(NodeProtocol):
         bucket.check()
         need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
         batch = WriteBatch(replicas, need, blind, level.sloppy, self._me in serving)
-        batch.is_healthy, batch.is_synced = is_healthy, level.synced
+        batch.is_healthy = is_healthy
+        batch.is_synced = level.synced
         up = copies if is_healthy else replicas.votes([*filter(self._peers.is_up, replicas.writers)])
         if up < need and level.sloppy and (batch.local or not up):
             available = self._fallbacks.available(replicas)
