@@ -200,6 +200,7 @@ class Deadlines(Timer, Generic[K, V]):
             self.at(SOON)
 
     def _check_due(self) -> float:
+        """Calls `check` for the new entries of the table and for those that are due. Returns the earliest remaining deadline."""
         table = self._table
         known = self._known
         queue = self._queue

@@ -444,6 +444,10 @@ class HintedHandoff(NodeProtocol):
         return self._send(hints, owner, offers, size) if offers else bool(others)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
+        """Sends the owner one frame with these states, and counts its `size` against the limits. Returns whether it was sent.
+
+        If not, the keys are queued again, and the handovers to this owner pause.
+        """
         row_keys = [row_key for _, row_key, _, _ in offers]
         states = [state for _, _, _, state in offers]
         sequences = [hints.sequences[row_key] for row_key in row_keys]

@@ -323,6 +323,10 @@ class _Reporter(NodeProtocol):
         return True
 
     def _count(self, job: Job, buckets: list[Bucket]) -> Report:
+        """Returns this node's counts of the buckets, for the sets of owners that it serves and whose summaries are ready.
+
+        The job pauses between portions of the work.
+        """
         store = self._store
         topology = self._topology
         for _ in range(SETTLE_STEPS_MAX):

@@ -165,6 +165,10 @@ class NamedSlots:
         return self._save_changes()
 
     def _review(self) -> None:
+        """Adds the slots that clients may expect here without a message, and lets those lapse that have another primary.
+
+        Slots lapse only while all members are up.
+        """
         topology = self._topology
         if self._is_new and topology.former:
             self._add(EVERY_SLOT)

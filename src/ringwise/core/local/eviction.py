@@ -114,6 +114,7 @@ class Eviction(NodeProtocol):
         return SOON if self._stale else inf
 
     def _evict_page(self, stale: _StaleSlot, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
+        """Evicts the listed keys of a stale slot, and then queues the slot's next page, or reports that the slot is done."""
         if page is None or self._store.failed:
             return  # the sender of the hint asks again
         for at, row_key in [(at, row_key) for at, (row_key, _) in enumerate(page) if row_key.startswith(stale.prefix)]:

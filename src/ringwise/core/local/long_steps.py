@@ -100,6 +100,7 @@ class LongSteps:
         self.announced.notify()
 
     def _announce(self) -> float:
+        """Tells all members at intervals which slots are busy here, and forgets old busy times. Returns when to run again."""
         now_ms = self._now.now_ms
         keep_ms = KEEP_TIMEOUTS * self._timeout_ms
         tell_ms = TELL_TIMEOUTS * self._timeout_ms

@@ -250,6 +250,7 @@ class DiskMarks:
         return list(links.values()) if may_begin_run(peers.me, answered, datacenter_of) else []
 
     def _save(self) -> None:
+        """Begins to save the file in a worker, if a new disk mark of this node is due, or if those of peers have to be stored."""
         assert self._file is not None
         lineage = self.lineage
         witnesses = self._next_witnesses() if self._wanted > lineage.last.counter else []
@@ -265,6 +266,7 @@ class DiskMarks:
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
 
     def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
+        """Puts the saved disk marks in force and answers the peers that wait for them, or reports that the save has failed."""
         self._is_saving = False
         self._changed.notify()
         if isinstance(error, OSError):

@@ -96,6 +96,11 @@ class KeptReplies:
         self.kept.pop(ticket_in(ticket).name, None)
 
     def serve(self, link: Link, message: GetPiece) -> None:
+        """Sends another node the next piece of a kept reply, or an error if the reply is gone.
+
+        A request for any other piece only keeps the reply from being dropped.
+        """
+
         def send(piece: bytes | Failure) -> None:
             if isinstance(piece, Failure) or not piece:
                 self.kept.pop(message.name, None)

@@ -69,6 +69,7 @@ class SilentPeers:
             self._silences[peer] = _Silence(link, self._peers.next_id(), self._now.now_ms, share, is_told)
 
     def _probe_all(self) -> float:
+        """Probes the peers that have fallen silent, and forgets those that have answered. Returns when to run again."""
         peers = self._peers
         due_ms = inf
         for peer in peers.quiet:
