@@ -22,6 +22,7 @@ RUNS = {
     "bench.members --sizes 200 --requests 100 --pairs 1 --only HSET,XACK": "| 200 | ringwise | # | # | # | 1.00 |",
     "bench.multi --only incrs,jobs --clients 6 --pairs 1 --size 0.2": "| jobs | # | # | # |",
     "bench.contention --only transfers,sets --seconds 1": "| sets | this | # | 0 | # | # | # | # |",
+    "bench.cluster_client --clients 3 --requests 30 --pairs 1": "| queues | RedisCluster | # | # (# to #) |",
     "bench.cores --processes 1 --connections 3 --requests 50 --pairs 1 --warm-up 0": "| pop | 1 | # | # |",
     "checks.consistency.multis --only races,kills --size 0.02": "| kills | 3 | # | 0 |",
     "checks.faults.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",
