@@ -68,15 +68,15 @@ STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
 UNDER_WAY_BYTES = 32 * MEBIBYTE  # that other nodes may still send to a store which is overloaded
 OVERLOADED_MS = 3_000.0  # a store that refuses writes for longer has more than a burst of them
-STUCK_MS = 10_000.0  # of a flush
+STUCK_MS = 10_000.0  # A flush that takes longer counts as stuck.
 GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of the replayed rows
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 EXPIRY_ENTRY_BYTES = 150  # of memory, for an entry of the expiry index
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
 PAGES_SHARE = 0.5  # of the cache. Pages also get what records leave free, and records what pages do
-MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
+MARKS_SHARE = 0.25  # of the cache, at most, for the notes of expired keys
 REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being collected
-SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
+SUMMARY_BYTES = 12 * MEBIBYTE  # The summaries of one large bucket take so much. More come out of the cache.
 LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
 BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pages that may be half empty.
@@ -92,7 +92,7 @@ _NO_ROWS = encode_chunk([], [], [], [])
 
 @dataclass(frozen=True, slots=True)
 class StoreConfig:
-    """Sizes in bytes."""
+    """The settings of a store. Sizes are in bytes."""
 
     sync_mode: SyncMode = "periodic"
     memtable_bytes: int = 256 * MEBIBYTE  # larger flushes make fewer SSTables to compact, and a longer replay
@@ -104,7 +104,10 @@ class StoreConfig:
 
 
 class Store(Records, StoreLog):
-    """The constructor opens the store, and replays the commit log. `core/local/interface.py` has the interface."""
+    """Stores the records of one node: in the commit log, the memtable, the cache and the engine.
+
+    It implements `Store` of core/local/interface.py, which also documents the methods that have no docstring here.
+    """
 
     def __init__(
         self,
@@ -119,9 +122,14 @@ class Store(Records, StoreLog):
         start_sync: StartSync | None = None,
         replayed: Fork | None = None,
     ) -> None:
-        """`early` is drawn for each flush, which begins so much (0 to 1) before its limits. Replicas fill equally fast, and
-        should not all flush at the same moment. `readers` take the place of `worker` for the reads that clients wait for,
-        and `start_sync` for such syncs. While the caller keeps `replayed`, the pages that earlier flushes have freed stay."""
+        """Opens the store, and replays the commit log.
+
+        `early` is called for each flush, and returns by which share (0 to 1) that flush begins before its limits. Replicas
+        fill equally fast, and should not all flush at the same moment.
+
+        `readers` replace `worker` for the reads that clients wait for, and `start_sync` replaces it for the syncs that they
+        wait for. While the caller keeps `replayed`, the pages that earlier flushes have freed are not deleted.
+        """
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions, start_sync)
         self.budget = Budget()
@@ -137,19 +145,20 @@ class Store(Records, StoreLog):
         self._draw_early = early
         self._early = early()
         self._flush: Flush | None = None
-        # Those of the last flush. So many new ones would start Python's collector, which then walks over all pages in memory.
+        # These empty tables are left from the last flush. So many new ones would start Python's collector, which then walks
+        # over all pages in memory.
         self._spare_tables: list[dict[bytes, bytes]] = []
         self._flush_due = False  # so that the log can be cut, though the memtable has room
-        self._has_flushed_pages = False  # in the last flush
-        self._has_piled_pages = False  # behind a flush that fails or hangs
+        self._has_flushed_pages = False  # The last flush had paged collections.
+        self._has_piled_pages = False  # Changed pages pile up behind a flush that fails or hangs.
         self.is_paced = False  # Writes wait for a compaction of the full disk.
         self._stored_at_refusal = engine.table_bytes
         self._flush_retry_ms = 0.0
-        self._background_position = 0  # of the log, from which on `background` should run soon
+        self._background_position = 0  # From this log position on, `background` should run soon.
         self._watched_position = NO_POSITION
         self._on_growth: Callable[[], None] = lambda: None
-        self._overloaded_ms: float | None = None  # since when
-        self._taken_slots: set[int] = set()  # in which the memtable has taken records
+        self._overloaded_ms: float | None = None  # since when the store is overloaded
+        self._taken_slots: set[int] = set()  # the slots in which `put_absent` has put records
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
         self.when_cut = self._checkpoints.when_cut
@@ -161,7 +170,8 @@ class Store(Records, StoreLog):
         self._void: Ranges = ()
         self._is_purge_due = False
         self._stagings: list[Staging] = []
-        self._staged_bytes = 0  # of their pages. They hurry the flush, but one alone holds no writer back
+        # This is the size of the pages to stage. They hurry the flush, but one staging alone holds no writer back.
+        self._staged_bytes = 0
         replayed = replayed or Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
         self._reclaimer = SpaceReclaimer(
@@ -174,7 +184,7 @@ class Store(Records, StoreLog):
         replay = Replay(engine, self.tables, replayed, self._dropped.snapshot())
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
-        self.stamp = replay.stamp  # the greatest one at the start; the clock goes on above it
+        self.stamp = replay.stamp  # the greatest timestamp at the start; the clock goes on above it
         self.replayed = replay.records
         self._logged_records = self._memtable_records = replay.records  # since the last freeze
         self._memtable_bytes = replay.size_bytes + ENTRY_BYTES * replay.records
@@ -197,7 +207,7 @@ class Store(Records, StoreLog):
             engine, worker, self._free_list, self._scrub.pages_due, self.budget.account(clock_ms)
         )
         self._collections = LostCollections(engine.pages, self._summaries, self._reads, self._peek, self._forget)
-        for slot, row_key in map(split_storage_key, sorted(self._lost)):  # in the replay
+        for slot, row_key in map(split_storage_key, sorted(self._lost)):  # The replay has lost these records.
             if row_key not in self.tables[slot]:
                 self._collections.lose(slot, row_key)
         self.losses = Healing(
@@ -225,7 +235,7 @@ class Store(Records, StoreLog):
         self._resize_caches()
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """Run a job in a worker."""
+        """Runs a job in a worker, and then calls `then` on the event loop with its result or its exception."""
         self._worker.submit(job, then)
 
     def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
@@ -234,7 +244,11 @@ class Store(Records, StoreLog):
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
     ) -> None:
-        """From now on, rows of other incarnations are void. The `fresh` ones have none yet."""
+        """Sets the prefixes of the buckets that are in use, and begins to purge the rows of emptied and dropped buckets.
+
+        `fresh` are the live buckets that have no rows yet. `void` has the ranges (low, high) of the prefixes to purge. While
+        any bucket is `held`, the purge waits for `release`.
+        """
         self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
         self._has_btree = any(map(is_btree_row, live))
         # An empty bucket needs no purge. But the summaries may lack rows after a start, and a failed purge begins anew.
@@ -251,7 +265,10 @@ class Store(Records, StoreLog):
         self._background_position = 0
 
     def release(self, prefixes: Collection[bytes]) -> None:
-        """Purges all void rows, but for those of the other incarnations that are `held`."""
+        """Stops holding back the rows of these emptied buckets, and begins a purge if one is due.
+
+        The purge removes the rows of all emptied and dropped buckets, except those that are still `held`.
+        """
         self.held.difference_update(prefixes)
         if self._is_purge_due:
             self._is_purge_due = bool(self.held)
@@ -271,7 +288,9 @@ class Store(Records, StoreLog):
 
     @property
     def is_purging(self) -> bool:
-        """Returns whether a purge is under way, and neither it nor a flush has failed."""
+        """Returns whether the rows of emptied buckets are being removed, and neither this purge, a flush nor the log has
+        failed.
+        """
         return not (self._purge is None or self._purge.is_paused or self.failed or self.flush_fails)
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
@@ -283,27 +302,35 @@ class Store(Records, StoreLog):
         return self._drops.is_active
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Returns about the keys and the bytes of live incarnations. The keys are None if they are not counted yet."""
+        """Returns an estimate of (keys, bytes) for each of these bucket prefixes.
+
+        The keys are None if none has been counted, but the counts are still incomplete.
+        """
         return self._summaries.sizes_of(prefixes)
 
     @property
     def live_bytes(self) -> int:
-        """Returns about the size of the records of all buckets."""
+        """Returns an estimate of the size of the records in all live buckets."""
         return sum(size for _, size in self.sizes_of(self._summaries.live).values())
 
     def settled_bytes(self) -> dict[bytes, int]:
-        """Returns the sizes of the live incarnations without the latest writes. Unlike `sizes_of`, it is always quick."""
+        """Returns the size of each live bucket by prefix, without the latest writes. Unlike `sizes_of`, it is always quick."""
         counts = {prefix: self._summaries.counts(prefix, b"") for prefix in self._summaries.live}
         return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
 
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
-        exception, or that of the flush."""
+        """Requests a flush of all writes so far, after which a worker runs `job`. No other flush begins while the job runs.
+
+        `then` gets the job's result, the job's exception, or the error of the flush.
+        """
         self._checkpoints.add(job, then)
         self._background_position = 0
 
     def has_lost(self, slot: int, row_key: bytes) -> bool:
-        """After a PageUnreadable: whether the record is a damaged one now (S4)."""
+        """Returns whether the row's record now counts as damaged, because it needs a damaged page (S4).
+
+        Call it after a PageUnreadable. It first handles all failed reads of pages.
+        """
         self._collections.judge_faults()
         return storage_key(slot, row_key) in self._lost and row_key not in self.tables[slot]
 
@@ -314,7 +341,12 @@ class Store(Records, StoreLog):
         return taken
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
-        """Tells the scrub the time, and returns the damaged rows that other owners have to repair (S4)."""
+        """Tells the scrub the time of the wall clock. Returns the (slot, row key) pairs that were found damaged since the
+        last call.
+
+        Other owners have to repair these rows (S4). If the cache still has such a record, it is also written again. An empty
+        row key stands for a slot that cannot be read.
+        """
         scrub = self._scrub
         scrub.set_time(wall_ms)
         if not scrub.damaged:
@@ -333,12 +365,19 @@ class Store(Records, StoreLog):
 
     @property
     def needs_last_flush(self) -> bool:
-        """Whether a clean stop should flush, because the log lacks values or would take long to replay."""
+        """Returns whether a clean stop should flush first.
+
+        It should if the log would take long to replay, if a flush is under way, or if the log may lack values of `memory`
+        buckets.
+        """
         is_long = self._logged_records > STOP_RECORDS_MAX or self.position - self._engine.position > STOP_BYTES_MAX
         return is_long or self._flush is not None or bool(self._memory_buckets and self._logged_records)
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Log the chunks of a turn. Returns the position behind them. Raises WritingEnded if the log may lack a part."""
+        """Appends the chunks of a turn to the commit log, and returns the log's new end position.
+
+        Raises WritingEnded if the log has failed, and may lack a part of them.
+        """
         for chunk in chunks:
             count = _record_count(chunk)
             self._memtable_records += count
@@ -349,16 +388,22 @@ class Store(Records, StoreLog):
         return self._log.append(chunks)
 
     def begin_ingestion(self) -> Ingestion:
-        """Returns the ingestion for the batches of one sender."""
+        """Returns a new `Ingestion`, which stores the batches of rows from one sender, bypassing the log and the memtable."""
         port = StorePort(self._next_position, lambda: self._reads.flushes, self._in_memory, self._note_ingested)
         return Ingestion(self._engine, self._ingested, self._summaries, port)
 
     def _next_position(self) -> int:
-        """Moves the log on, since its position names the next flush (S6) and its pages. Raises WritingEnded."""
+        """Appends an empty entry to the commit log, and returns the new end position. Raises WritingEnded.
+
+        The position names the next flush (S6) and its pages, so it has to change even if no write is logged.
+        """
         return self._log.append([_NO_ROWS])
 
     def _in_memory(self, slot: int, row_keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Returns those rows of a slot of which memory knows anything, with their records if these can be read."""
+        """Returns those of a slot's row keys of which memory knows anything, each with its record.
+
+        The record is b"" for a row that is known to be absent, and None for a damaged one.
+        """
         found = self._cache.entries_among(slot, row_keys) | self._ingested.rows_among(slot, row_keys)
         for table in filter(None, (layer[slot] for layer in self.layers())):
             found.update(filter(table.__contains__, row_keys))
@@ -367,7 +412,10 @@ class Store(Records, StoreLog):
         return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
     def _note_ingested(self, row_keys: Iterable[bytes], in_haste: bool) -> None:
-        """Notes that the engine will have rows which pass the cache by. It gets one row key for each slot and bucket."""
+        """Notes that the engine will get rows that bypass the cache, so that a miss in memory no longer proves a key absent.
+
+        `row_keys` has one key for each slot and bucket with such rows. `in_haste` says that no client waits for this node.
+        """
         self._has_older = self._walks.on_disk = True
         for row_key in row_keys:
             self._evicted(row_key)
@@ -376,11 +424,14 @@ class Store(Records, StoreLog):
 
     @property
     def ingested_share(self) -> float:
-        """Returns how much of the memtable's limit the ingested rows take. At 1, they are flushed, and senders wait."""
+        """Returns the size of the waiting ingested rows, as a share of the memtable's limit. At 1, they are flushed."""
         return self._ingested.new.size_bytes / self._memtable_bytes_max
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts the records whose keys are absent, and returns the positions of the others. Their flush passes the cache by."""
+        """Puts those records into the memtable whose keys are surely absent, and returns the indexes of the other records.
+
+        The next flush adds no keys of these slots to the cache.
+        """
         others = self._put_absent(slots, row_keys, records)
         if len(others) < len(row_keys):
             self._taken_slots.update(slots)
@@ -389,7 +440,10 @@ class Store(Records, StoreLog):
     def stage(
         self, slot: int, row_key: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
-        """Has the next flush store the pages of an unpublished state (S10)."""
+        """Has the next flush store the pages of a collection that is not the key's record yet (S10).
+
+        In a later turn, `then` gets equal trees that refer to the stored pages, or the error.
+        """
         size = min(self._memtable_bytes_max // 2, sum(tree.memory_bytes for tree in trees))
         self._staged_bytes += size
 
@@ -403,23 +457,23 @@ class Store(Records, StoreLog):
         self._flush_due = True
 
     def flush_taken(self) -> bool:
-        """Returns whether all taken records are on the disk. If not, they are flushed soon."""
+        """Returns whether all records from `put_absent` and from ingestions are in the engine. If not, they are flushed soon."""
         self._flush_due |= bool(self._taken_slots or self._ingested.new)
         return not (self._taken_slots or self._ingested or (self._flush is not None and self._flush.uncached))
 
     @property
     def written(self) -> int:
-        """The number of records that were logged since the start, without removals."""
+        """Returns the number of records that were logged since the start, without removals."""
         return self._frozen_records + self._logged_records - self._removed
 
     @property
     def memtable_bytes(self) -> int:
-        """About the memory of the records that the next flush will write."""
+        """Returns an estimate of the memory of the records that the next flush will write."""
         return self._memtable_bytes + self._collection_bytes + self._ingested.new.size_bytes
 
     @property
     def flush_bytes(self) -> int:
-        """Returns about how much of the disk it takes to flush all that the engine lacks (S12)."""
+        """Returns an estimate of the disk space that it takes to flush everything that the engine lacks (S12)."""
         return (self.memtable_bytes + self._frozen_bytes) * self.flush_factor
 
     @property
@@ -433,9 +487,11 @@ class Store(Records, StoreLog):
         self._on_growth = then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
-        """Flushes early to free the log, and compacts early unless the `level` of the disk is AMPLE (S12).
+        """Requests an early flush or compaction, if the disk's free `space` calls for it (S12).
 
-        `compaction_bytes` is the free space that a compaction needs if nothing was removed.
+        A flush frees the log when that or the memtable takes too much of the room. A compaction is considered if the disk's
+        `level` is not AMPLE, or after one has failed. `compaction_bytes` is the free space that a compaction needs if nothing
+        was removed.
         """
         if self.failed or self._flush is not None or self._flush_due or self._checkpoints.waiting:
             return
@@ -451,9 +507,11 @@ class Store(Records, StoreLog):
             self._flush_due = True
 
     def pace_rewrites(self, space: Space, compaction_bytes: int, refuses_growth: bool) -> None:
-        """Makes the store `overloaded` until the next pass of `make_room` has ended, if rewritten values use up the reserve.
+        """Sets `is_paced`, which makes the store refuse writes, if its files have grown too far into the reserve of a full
+        disk.
 
-        A cluster that refuses growth still takes commands such as EXPIRE, which store a value again (S12).
+        A cluster that `refuses_growth` still takes commands such as EXPIRE, which store a value again (S12). The refusal
+        lasts until the next compaction has ended, and applies only if a compaction is running or would fit.
         """
         stored_bytes = self._engine.table_bytes + self.flush_bytes
         if not refuses_growth:
@@ -466,17 +524,23 @@ class Store(Records, StoreLog):
 
     @property
     def has_large_records(self) -> bool:
-        """Whether those of the memtable are large on average. Any thread may ask."""
+        """Returns whether the records in the memtable are larger than LARGE_RECORD_BYTES on average. Any thread may call it."""
         return self._memtable_bytes > LARGE_RECORD_BYTES * self._memtable_records
 
     @property
     def pressure(self) -> float:
-        """How late flushes are. The next one begins at 1 at the latest. Above 2, writes are refused (see `overloaded`)."""
+        """Returns how full the memtable is, as a multiple of its limit.
+
+        A flush is due at 1 at the latest. Above 2, writes may be refused (see `overloaded`).
+        """
         return max(self._memtable_bytes, self._collection_bytes, self._staged_bytes) / self._memtable_bytes_max
 
     @property
     def unflushed_memtables(self) -> float:
-        """Returns what the engine lacks, as a multiple of the memtable's limit. Unlike `pressure`, it counts the frozen one."""
+        """Returns the size of all unflushed writes, as a multiple of the memtable's limit.
+
+        Unlike `pressure`, it includes the memtable that is being flushed.
+        """
         return self.pressure + self._frozen_bytes / self._memtable_bytes_max
 
     @property
@@ -485,24 +549,32 @@ class Store(Records, StoreLog):
 
     @property
     def flush_fails(self) -> bool:
-        """The last flush has failed, and will be tried again."""
+        """Returns whether the present flush has failed, and waits to be tried again."""
         return self._flush is not None and self._flush.failed
 
     @property
     def overloaded(self) -> bool:
-        """Flushes are so late that writes must be refused, or else the compactions of a full disk."""
+        """Returns whether the node has to refuse new writes, because flushes, or the compactions of a full disk, do not keep
+        up.
+        """
         return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages or self.is_paced
 
     @property
     def is_full(self) -> bool:
-        """Writes of other coordinators are refused, too. Their outcome is then unknown, so this comes later."""
+        """Returns whether memory is so full that even the writes of other coordinators are refused.
+
+        Such a refusal leaves the outcome of a write unknown, so this limit is higher than that of `overloaded`.
+        """
         return self._memtable_bytes > 2 * self._memtable_bytes_max + UNDER_WAY_BYTES or self._has_piled_pages
 
     # -- time
 
     def end_turn(self) -> bool:
-        """Start the sync that is due, and the cold reads. Returns whether `background` should run soon. Otherwise it is enough to
-        call both some times a second."""
+        """Starts the work that is due at the end of an event-loop turn: the sync of the log, and the queued reads from the
+        disk.
+
+        Returns whether `background` should run soon. Otherwise it is enough to call both methods some times a second.
+        """
         if self._log.position >= self._watched_position:
             self._watched_position = NO_POSITION
             self._on_growth()
@@ -515,13 +587,13 @@ class Store(Records, StoreLog):
         return False
 
     def background(self, budget_ms: float) -> bool:
-        """Run a slice of the background work. Returns whether there is more to do at once."""
+        """Does about `budget_ms` of background work, such as flushes and purges. Returns whether more is to be done at once."""
         has_more = self._run_slice(budget_ms)
         self._background_position = 0 if self._has_job() else self._log.position + BACKGROUND_BYTES
         return has_more
 
     def _has_job(self) -> bool:
-        """Whether one is under way that goes on in small steps."""
+        """Returns whether any background work is under way that needs further calls of `background`."""
         is_settling = self._summaries.is_behind or not self._catch_up.is_done
         is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
         is_writing = self._flush or self._purge or self._checkpoints.waiting or self._reclaimer.is_running
@@ -586,7 +658,10 @@ class Store(Records, StoreLog):
         return self._memtable_bytes >= self._memtable_bytes_max
 
     def close(self) -> int:
-        """Stop cleanly, while the worker is idle. Returns the end of the durable log. Raises WritingEnded if it lacks a part."""
+        """Closes the commit log and the engine, and gives up a running flush. Returns the end position of the synced log.
+
+        The worker must be idle. Raises WritingEnded if the log is incomplete.
+        """
         if self._flush is not None:
             self._flush.abort()
         try:
@@ -620,9 +695,10 @@ class Store(Records, StoreLog):
         return not self._engine.busy() and (due or not self._is_mostly_overwritten())
 
     def _is_mostly_overwritten(self) -> bool:
-        """Whether the same keys were written again and again, so that the memtable has room after all.
+        """Recounts the memtable, and returns whether it has room after all, because the same keys were written again and
+        again.
 
-        Past a limit, it is flushed nevertheless, because the next start replays everything above the engine's position.
+        It returns False anyway if the log is long, because the next start replays everything above the engine's position.
         """
         self._count_memtable()
         if self._log.position - self._engine.position > REPLAY_FACTOR * self._memtable_bytes_max:
@@ -630,7 +706,7 @@ class Store(Records, StoreLog):
         return self._has_room((1 - self._early) * 3 / 4)
 
     def _has_room(self, share: float) -> bool:
-        """Whether the memtable is below this share of its limits."""
+        """Returns whether the memtable is below this share of its limits, both in bytes and in rows."""
         return (
             self._memtable_bytes < self._memtable_bytes_max * share
             and self._memtable_records < MEMTABLE_ROWS_MAX * share
@@ -642,7 +718,10 @@ class Store(Records, StoreLog):
         self._memtable_records = count
 
     def _settle_until(self, deadline_ms: float, left: int) -> bool:
-        """Settle rows of the summaries. Returns whether no more than so many are left."""
+        """Updates the summaries for written rows until at most `left` rows wait, or until the deadline.
+
+        Returns whether at most `left` rows are still waiting.
+        """
         while self._summaries.unsettled > left or (not left and self._summaries.written_row_keys):
             self._summaries.settle(SETTLE_RUN)
             if self._clock_ms() >= deadline_ms:
@@ -650,7 +729,10 @@ class Store(Records, StoreLog):
         return self._summaries.unsettled <= left
 
     def _freeze(self) -> Flush:
-        """Begin a flush. It includes records that are put and not yet appended in this turn; they will also be replayed."""
+        """Freezes the memtable and the summaries, starts an empty memtable, and returns the new flush of the frozen one.
+
+        The flush includes records that were put in this turn, but are not logged yet. A start would replay them as well.
+        """
         self._flush_due = False
         if self._drops.needs_flush:
             with suppress(LogFailed):  # `failed` tells it, and the node then approves nothing.
@@ -709,11 +791,15 @@ class Store(Records, StoreLog):
         return self._flush
 
     def _staged_slots(self) -> set[int]:
-        """Returns the slots of which the next flush writes rows that the memtable lacks."""
+        """Returns the slots for which the next flush writes rows from outside the memtable: staged pages and ingested rows."""
         return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
     def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
-        """Of a collection that was flushed. Its stored pages and its revisions would fill the next memtable at once."""
+        """Replaces a collection that was just flushed, and any newer state of it, by a form that takes less memory.
+
+        That form has no stored pages in memory, and at most `revisions_bytes_max` of revisions. Otherwise these would fill
+        the next memtable at once.
+        """
         if not (self.writes_pages and self._frozen):
             return
         self._frozen[slot][row_key] = after_flush(self._frozen[slot][row_key], revisions_bytes_max)
@@ -723,7 +809,7 @@ class Store(Records, StoreLog):
                 self._collection_bytes += memory_size_of(record) - memory_size_of(later)
 
     def _forget(self, slot: int, row_key: bytes) -> None:
-        """The record is lost with a page."""
+        """Removes a record that was lost with a damaged page from the memtable, reports it for repair, and requests a flush."""
         self.tables[slot].pop(row_key, None)
         self._walks.forget_indexes()
         self._scrub.damaged.append((slot, row_key))
@@ -757,7 +843,11 @@ class Store(Records, StoreLog):
         self._ingested.flushed()
 
     def _report_overload(self) -> None:
-        """Changed pages count only if their flush is stuck: a collection that is kept whole may have that many for ever."""
+        """Sets the condition `memtable_full` if the store stays overloaded or its flush fails, and clears it afterwards.
+
+        It also notes whether changed pages have piled up. They count only behind a stuck flush, because a collection that is
+        kept whole may have that many for ever.
+        """
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
         if not self.overloaded or self.is_paced:
@@ -776,7 +866,10 @@ class Store(Records, StoreLog):
             )
 
     def _share_cache(self) -> None:
-        """Filters and indexes come first: a few bytes of them save a read from the disk, and a record takes hundreds."""
+        """Divides the cache's memory between the summaries, the engine's filters and indexes, and the records.
+
+        Filters and indexes come before records: a few bytes of them save a read from the disk, and a record takes hundreds.
+        """
         spare = int(self._cache_bytes_max * LENT_CACHE_SHARE)
         summaries = min(spare, max(0, self._summaries.memory_bytes - SUMMARY_BYTES))
         self._record_bytes_max = self._cache_bytes_max - summaries - self._engine.take_memory(spare - summaries)
@@ -803,14 +896,20 @@ class Store(Records, StoreLog):
         self.checkpoint(lambda: None, partial(self._delete_pages, begin))
 
     def _delete_pages(self, then: Callable[[BaseException | None], None], error: BaseException | None) -> None:
-        """After a flush: another one deletes the pages that it has freed."""
+        """Calls `then` after a flush, or first requests a second flush if the first one had paged collections.
+
+        The second flush deletes the pages that the first one has freed.
+        """
         if error is None and self._has_flushed_pages:
             self.checkpoint(lambda: None, then)
         else:
             then(error)
 
     def _purge_some(self, purge: Purge, deadline_ms: float) -> bool:
-        """Returns whether memory has more void rows. The memtable is flushed before and after this, but not meanwhile."""
+        """Advances the purge of emptied buckets until the deadline. Returns whether memory still has rows to purge.
+
+        No flush may run until memory is purged. After that, each call only gives the purge's next job to the worker.
+        """
         while purge.step():
             self._walks.forget_indexes()
             if self._clock_ms() >= deadline_ms:
@@ -824,7 +923,10 @@ class Store(Records, StoreLog):
         return False
 
     def _memory_purged(self) -> None:
-        """A flush now frees the log of void rows."""
+        """Recounts the memtable after a purge, and requests a flush if the log is long or the disk is nearly full.
+
+        That flush frees the part of the log that still has the purged rows.
+        """
         self._count_memtable()
         self._flush_due = self._log.position - self._engine.position > self._segment_bytes
         with suppress(OSError):  # the log names a broken disk
@@ -846,7 +948,7 @@ class Store(Records, StoreLog):
 
 
 def _record_count(chunk: bytes) -> int:
-    """How many records a chunk has, from the msgpack head of its first column."""
+    """Returns how many records an encoded chunk has. It reads only the msgpack header of the chunk's first column."""
     head = chunk[1]
     if head == 0xDC:
         return int.from_bytes(chunk[2:4], "big")

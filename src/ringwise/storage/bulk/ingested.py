@@ -25,14 +25,17 @@ FREED_ROWS = 1_000  # To free so many takes a fraction of a slice.
 
 
 class Columns(NamedTuple):
-    """Has rows of one bucket in one slot, ascending. Python's garbage collector does not walk tuples of bytes again."""
+    """The storage keys and the values of ascending rows of one bucket in one slot.
+
+    They are tuples, because Python's garbage collector does not walk tuples of bytes again.
+    """
 
     keys: tuple[bytes, ...]
     values: tuple[bytes, ...]
 
 
 class IngestedPages(NamedTuple):
-    """Names pages of one generation that no head has yet."""
+    """A range of ingested pages of one collection, which no stored head names yet."""
 
     prefix: bytes
     numbers: range
@@ -40,7 +43,7 @@ class IngestedPages(NamedTuple):
 
 
 class IngestedRows:
-    """Has the rows for one flush."""
+    """The ingested rows that one flush will write. They have bypassed the log and the memtable."""
 
     def __init__(self) -> None:
         self.records: dict[int, list[Columns]] = {}  # by slot
@@ -91,14 +94,14 @@ class IngestedRows:
                 yield
 
     def drop(self, is_void: Callable[[bytes], bool]) -> None:
-        """Removes the rows of void incarnations."""
+        """Removes the rows whose bucket prefixes `is_void` accepts."""
         self.page_rows = [each for each in self.page_rows if not is_void(each.keys[0][2:])]
         for slot, columns in self.records.items():
             self.records[slot] = [each for each in columns if not is_void(each.keys[0][2:])]
 
 
 class IngestedLayers:
-    """Has the ingested rows of one store: the new ones, and those that a flush is writing."""
+    """Keeps the rows that have bypassed the memtable until they are flushed: the new ones, and those that a flush is writing."""
 
     def __init__(self) -> None:
         self.new = IngestedRows()
@@ -133,7 +136,9 @@ class IngestedLayers:
         return None
 
     def rows_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
-        """Returns those of the row keys that have an ingested record. They are in the order of their storage keys."""
+        """Returns those of the row keys that have an ingested record. The given keys must be in the order of their storage
+        keys.
+        """
         found: set[bytes] = set()
         if slot in self.slots:
             first = storage_key(slot, row_keys[0])
@@ -147,7 +152,7 @@ class IngestedLayers:
         return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
 
     def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
-        """Returns whether a walk over these positions would miss ingested rows. An empty `wanted` means all slots."""
+        """Returns whether a wanted slot in start <= position < end has unflushed ingested rows. An empty `wanted` means all."""
         if not self.slots or start >= end:
             return False
         slots = self.slots.intersection(range(*slots_of_range(start, end)))
@@ -163,13 +168,13 @@ class IngestedLayers:
         self._frozen.drop(is_void)
 
     def freeze(self) -> IngestedRows:
-        """Returns the rows for a flush that begins now."""
+        """Returns the new rows for a flush that begins now, and starts an empty layer. Reads find them until `flushed`."""
         self._frozen, self.new = self.new, IngestedRows()
         self.is_awaited = False
         return self._frozen
 
     def flushed(self) -> None:
-        """Notes that the engine has the frozen rows."""
+        """Forgets the frozen rows, which the engine has now, and calls those who have waited for the flush."""
         flushed = self._frozen
         self._frozen = IngestedRows()
         flushed.is_flushed = True

@@ -69,7 +69,7 @@ class _CheckedGroup(NamedTuple):
 
 @dataclass
 class _Prepared:
-    """Has a batch as a worker has checked it."""
+    """A batch of rows after a worker has checked it, ready for `Ingestion.commit`."""
 
     flushes: int  # So many had ended when the work began.
     live: Collection[bytes]
@@ -82,7 +82,9 @@ class _Prepared:
 
 
 class Ingestion:
-    """Implements `Ingestion` of core/local/interface.py."""
+    """Stores the batches of rows from one sender, bypassing the log and the memtable. core/local/interface.py has the
+    contract.
+    """
 
     def __init__(self, engine: Engine, layers: IngestedLayers, summaries: Summaries, store: StorePort) -> None:
         self._engine = engine
@@ -131,7 +133,9 @@ class Ingestion:
         return new
 
     def _set_aside(self, group: Group, others: dict[bytes, bytes]) -> list[int]:
-        """Returns the positions of the rows of which memory knows anything, and adds those that differ to `others`."""
+        """Returns the indexes of the group's rows of which memory knows anything. Those that differ from memory go to
+        `others`.
+        """
         in_memory = self._store.in_memory(group.slot, group.row_keys) if group.keys else {}
         positions = [at for at, row_key in enumerate(group.row_keys) if row_key in in_memory] if in_memory else []
         for at in positions:
@@ -157,14 +161,17 @@ class Ingestion:
         return taken
 
     def _toggle_term(self, row_key: bytes, state: bytes) -> None:
-        """Adds a collection to `staged_roots`, or takes it out."""
+        """XORs a collection's hash into the `staged_roots` of its slot. A second call takes it out again."""
         slot = slot_of_row(row_key)
         if root := self.staged_roots.pop(slot, 0) ^ term(row_key, state[CHECKSUM]):
             self.staged_roots[slot] = root
 
 
 def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position: int, known_stamp: int) -> _Prepared:
-    """Fills `prepared`, and returns it. It runs in a worker, and raises RecordDamaged."""
+    """Verifies a batch of rows, compares them with the engine, and returns `prepared` with the results filled in.
+
+    It runs in a worker, and raises RecordDamaged for a malformed batch.
+    """
     try:
         groups = [group for group in groups_of(batch.keys, batch.records) if group.prefix in prepared.live]
         collections = _check_pages(engine.pages, batch, prepared, position)
@@ -181,7 +188,10 @@ def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position:
 
 
 def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, position: int) -> dict[bytes, _Unfinished]:
-    """Makes the rows of the batch's pages. Returns the collections that have pages so far, by their storage keys."""
+    """Checks the batch's pages of large collections, and adds their rows to `prepared`. Raises RecordDamaged.
+
+    Returns the collections that have received pages so far, by storage key.
+    """
     check_keys([each.key for each in batch.pages])
     collections = {prepared.unfinished.snapshot.key: prepared.unfinished} if prepared.unfinished else {}
     for number, pages in enumerate(batch.pages):
@@ -216,7 +226,11 @@ def _rows_of_pages(collection: _Unfinished, pages: Pages) -> tuple[IngestedPages
 def _without_logged(
     reader: PageReader, group: Group, collections: dict[bytes, _Unfinished], prepared: _Prepared
 ) -> Group:
-    """Returns the rows that may pass the log by. The others go to `prepared`, and a damaged one only as its checksum."""
+    """Returns the group's rows that may be stored without the commit log.
+
+    The heads of collections whose pages have come go to `prepared.collections`. The remaining rows go to `prepared.others`,
+    and a damaged one only as its checksum.
+    """
     is_cache = is_memory_row(group.prefix)
     if not is_cache and are_simple(group.records) and have_own_checksums(group.records):
         return group
@@ -235,7 +249,7 @@ def _without_logged(
 
 
 def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, roots: Sequence[Page]) -> Snapshot:
-    """Returns the staged pages below a head. Raises RecordDamaged if some have not come."""
+    """Returns the snapshot through which a received head reads its ingested pages. Raises RecordDamaged if some are missing."""
     if sent.pages != collection.pages:
         raise RecordDamaged("the last pages of a collection are missing")
     generation = Generation(collection.snapshot.generation.name, 1, collection.pages)
@@ -243,7 +257,7 @@ def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, 
 
 
 def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] | None:
-    """Returns what the engine has under the keys of these groups, or None if it cannot be read."""
+    """Returns the engine's records for the keys of these groups, by storage key, or None if the engine cannot be read."""
     groups = [group for group in groups if group.keys]
     if not groups:
         return {}
@@ -263,7 +277,10 @@ def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] 
 
 
 def _compared(group: Group, own: dict[bytes, bytes] | None, others: dict[bytes, bytes]) -> _CheckedGroup:
-    """Divides the rows by what the engine has under their keys. Those that differ from it go to `others`."""
+    """Divides the group into the rows that the engine lacks and those that it has already, and sums up the new rows.
+
+    `own` has the engine's records. Rows that differ from these go to `others`, and all rows do if `own` is None.
+    """
     if own is not None and (not own or own.keys().isdisjoint(group.keys)):
         return _CheckedGroup(group, sum_up(group), group.at(()))
     new = []

@@ -28,9 +28,10 @@ def stored_runs(engine: Engine, wanted: WantedRows, start: bytes = b"") -> Itera
 
 
 def read_engine(engine: Engine, prefixes: Collection[bytes], slots: Sequence[int], start: bytes = b"") -> Iterator[Run]:
-    """Yields the records of some buckets in ascending slots, with opened heads. Raises ReadFailed.
+    """Yields the engine's records of some buckets and slots in short ascending runs, from the storage key `start` on.
 
-    An opened head pins its pages. An unreadable record becomes a checksum that fits nothing.
+    The head of a large collection is decoded, which keeps its pages from being deleted. An unreadable record becomes a
+    checksum that fits nothing. Raises ReadFailed.
     """
     pages = engine.pages
     for run in stored_runs(engine, WantedRows(prefixes, slots), start):
@@ -47,10 +48,10 @@ def read_store(
     slots: Sequence[int],
     start: bytes,
 ) -> Iterator[Run]:
-    """Returns the same for a running store, whose tables in memory are `layers`, the newest first.
+    """Returns a running store's records of some buckets and slots as short ascending runs, from the storage key `start` on.
 
-    It copies these tables at once. A record leaves memory only when the engine has it, so the copies or the engine have each
-    record that the store has now, or a newer one.
+    It merges the engine with the memtables in `layers`, the newest first, which it copies at once. A record leaves memory
+    only when the engine has it, so the copies or the engine have each record that the store has now, or a newer one.
     """
     tables: dict[int, dict[bytes, bytes]] = {}
     for layer in reversed(layers):

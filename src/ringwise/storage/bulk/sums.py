@@ -37,7 +37,7 @@ _rest_in = itemgetter(slice(_LENGTH_AT, None))
 
 
 class Group(NamedTuple):
-    """Has rows of one bucket in one slot, in columns."""
+    """The rows of one bucket in one slot, as columns."""
 
     slot: int
     prefix: bytes
@@ -46,7 +46,7 @@ class Group(NamedTuple):
     records: Sequence[bytes]
 
     def at(self, positions: Sequence[int]) -> Group:
-        """Returns the rows at these positions."""
+        """Returns a group with only the rows at these indexes."""
         keys, row_keys, records = ([column[at] for at in positions] for column in self[2:])
         return Group(self.slot, self.prefix, keys, row_keys, records)
 
@@ -76,7 +76,7 @@ def groups_of(keys: list[bytes], records: list[bytes]) -> Iterator[Group]:
 
 
 def check_keys(keys: Sequence[bytes]) -> None:
-    """Raises RecordDamaged unless each key has a slot, and the hash and the length of its name."""
+    """Raises RecordDamaged unless each storage key has a valid slot, and the right hash and length of the key's name."""
     names = list(map(_name_in, keys))
     lengths = list(map(len, names))
     is_in_range = max(lengths, default=0) <= _NAME_BYTES_MAX and max(keys, default=b"") < ALL_SLOTS.to_bytes(2)
@@ -96,7 +96,7 @@ def may_pass_the_log(record: bytes) -> bool:
 
 
 def sum_up(group: Group) -> Sum:
-    """Returns what the rows add to a store that lacks their keys."""
+    """Returns the Merkle hashes, counts, lifetimes and greatest timestamp that the rows add to a store that lacks their keys."""
     _, _, keys, row_keys, records = group
     leaves = [0] * LEAVES
     terms = map(xxh3_64_intdigest, map(add, row_keys, map(_checksum_in, records)))

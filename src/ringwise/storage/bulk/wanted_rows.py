@@ -19,9 +19,9 @@ _HASHED_BYTES = _GROUP_BYTES + HASH_BYTES
 
 
 class KeyIterator(Protocol):
-    """Has storage keys in ascending order, as RocksDB iterates over them.
+    """Iterates over storage keys in ascending order, as RocksDB does.
 
-    Behind the last one, `key` returns a greater key or nothing. It may also return nothing until `valid` is called.
+    Behind the last key, `key` returns a greater key or nothing. It may also return nothing until `valid` is called.
     """
 
     def seek(self, key: bytes) -> object: ...
@@ -32,18 +32,20 @@ class KeyIterator(Protocol):
 
 
 class WantedRows:
-    """Names the rows of some buckets in some slots."""
+    """A selection of the rows of some buckets in some slots, which it can read from an engine's iterator."""
 
     def __init__(self, prefixes: Collection[bytes], slots: Sequence[int]) -> None:
-        """The slots have to ascend."""
+        """Selects the rows with these bucket prefixes in these slots. The slots have to ascend."""
         self._prefixes = sorted(prefixes)
         self._slots = [slot.to_bytes(2) for slot in slots] if prefixes else []
         self.end = (slots[-1] + 1).to_bytes(2) if self._slots else b""  # All these rows have smaller storage keys.
 
     def read_run(self, keys: KeyIterator, start: bytes) -> tuple[Run, bytes]:
-        """Implements `Engine.read_run` for an iterator that ends at `end`.
+        """Returns the next short run of selected (storage key, record) pairs from `start` on, and the key at which to
+        continue.
 
-        A run never ends between keys with the same hash, because the B-tree has long ones of these in no order.
+        The iterator must end at `end`. A run never ends between keys with the same hash, because the B-tree keeps such keys
+        in no order if they are long.
         """
         run: Run = []
         size = 0
@@ -81,7 +83,7 @@ class WantedRows:
         return self.end, size
 
     def _first_group(self, stored: bytes) -> bytes:
-        """Returns the first wanted group that has this storage key or comes behind it, or else `end`."""
+        """Returns the key prefix (slot and bucket) of the first selected rows at or behind this storage key, or else `end`."""
         at = bisect_left(self._slots, stored[:2])
         if at < len(self._slots) and self._slots[at] == stored[:2]:
             bucket = bisect_left(self._prefixes, stored[2:_GROUP_BYTES])

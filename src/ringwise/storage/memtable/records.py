@@ -59,7 +59,7 @@ _UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no
 
 
 class Records:
-    """The part of `Store` that finds, sets and lists records."""
+    """The base class of `Store` that finds, sets and lists records."""
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
@@ -79,11 +79,11 @@ class Records:
     ) -> None:
         self._engine = engine
         self._lost = engine.pages.lost  # only the memtable counts for these keys (pages/losses.py)
-        self._dropped = DroppedRows(engine)  # and for these rows (slot_drops.py)
+        self._dropped = DroppedRows(engine)  # only the memtable counts for these rows (slot_drops.py)
         self._worker = worker
         self.writes_pages = False
         self.tables = empty_tables()  # the memtable
-        self._frozen: list[dict[bytes, bytes]] | None = None  # while it is flushed
+        self._frozen: list[dict[bytes, bytes]] | None = None  # the previous memtable, while it is flushed
         self._cache = RecordCache(cache_bytes, self._evicted)
         is_new = engine.empty()
         self._has_older = not is_new  # records outside the memtable; a new node has none until its first flush
@@ -93,7 +93,8 @@ class Records:
         self._live: frozenset[bytes] | None = None  # incarnations, and the hints; None until `set_live_buckets`
 
         self._collection_bytes = 0  # memory of changed collections, beside what was appended of them
-        # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
+        # This counts the rows that were removed since the start. Hints are left out: they are small, and mostly in no SSTable
+        # yet.
         self._removed = 0
         self.removed_members = 0
         self._reads = ColdReads(engine, readers, self._cache, self._peek, cold_queue_max, self._convert)
@@ -126,7 +127,10 @@ class Records:
         self._aside = summaries.aside
 
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
-        """The record; b"" if there is surely none; None if only the disk can tell (`load`)."""
+        """Returns the row's record, b"" if the row is surely absent, or None if the record has to be loaded with `load`.
+
+        If `known` begins with the record's checksum, the result may be only that checksum.
+        """
         # hot path
         if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
             bucket.use(slot, row_key)
@@ -140,7 +144,11 @@ class Records:
         return record
 
     def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
-        """Set the record. The caller appends it in the same turn, and has `base` from `find`."""
+        """Sets the row's record in the memtable, and notes the change for the summaries. The record b"" removes the row.
+
+        The caller has to log the record in the same turn. `base` is the checksum of the record that `find` has returned, or
+        None if that record could not be read.
+        """
         # hot path
         table = self.tables[slot]
         before = table.get(row_key)
@@ -162,7 +170,10 @@ class Records:
             bucket.put(slot, row_key, record)
 
     def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
-        """`find` for background work on many keys: it keeps none from being evicted, and asks no engine."""
+        """Returns each row's record from memory: b"" if the row is surely absent, and None if only the disk can tell.
+
+        It serves background work, so it never reads the engine, and does not mark the keys as used.
+        """
         # hot path
         tables = self.tables
         if self._frozen or self._lost or self._dropped.slots or self._memory_buckets or not self._has_older:
@@ -181,7 +192,7 @@ class Records:
         return list(map(self._summaries.remains.by_row.get, row_keys))
 
     def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
-        """`put` of no record in the place of each `present` one. The rows are of one incarnation."""
+        """Removes the rows, whose records are `present` now, by putting b"" into the memtable. They must be of one bucket."""
         # hot path
         tables = self.tables
         nothing = [b""] * len(row_keys)
@@ -195,8 +206,11 @@ class Records:
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
-        from the present state is applied. Returns the positions of the others."""
+        """Puts each record whose base is the checksum of the row's present record, or whose row has no record.
+
+        A delta that was made from the present state is applied. Returns the indexes of the other records, which the caller
+        has to merge.
+        """
         # hot path: `find` and `put` for a frame, in one loop.
         tables = self.tables
         before: list[bytes] = []
@@ -230,7 +244,10 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """For the summaries. A state that they need not see is freed at once, while the processor's cache still has it."""
+        """Appends writes to the journal of the summaries, except those of rows that the summaries have put aside.
+
+        So a state that the summaries need not see is freed at once, while the processor's cache still has it.
+        """
         # hot path
         if self._aside:
             is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
@@ -248,7 +265,11 @@ class Records:
     def _change(
         self, slot: int, row_key: bytes, listed: bytes, base: bytes, record: bytes
     ) -> tuple[bytes, bytes] | None:
-        """The records before and after a row whose base is not in the memtable; None if it has to be merged."""
+        """Returns a row's records (before, after) for an incoming record whose base does not match the memtable.
+
+        `listed` is the memtable's record, or _UNLISTED if the row may be in an older layer. Returns None if the incoming
+        record can be neither taken as it is nor applied as a delta, so that the caller has to merge it.
+        """
         # hot path
         found = self._find_older(slot, row_key) if listed is _UNLISTED else listed
         if found is None and (found := self._reads.read_now(slot, row_key, len(base) > CHECKSUM_BYTES)) is None:
@@ -282,7 +303,12 @@ class Records:
                 del self._cache.pin_users[row_key], self._cache.pinned[row_key]
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
-        """List (position, key) of a bucket; False if too many walks wait."""
+        """Begins to list about `limit` keys of a bucket with start <= position < end. Returns False if too many walks are
+        waiting.
+
+        `then` gets the ascending (position, key) pairs, or None after a failed read, and the position below which they are
+        complete.
+        """
 
         def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
             then(None if rows is None else sorted({(position, key_of(row_key)) for position, row_key in rows}), upto)
@@ -291,16 +317,16 @@ class Records:
 
     @property
     def tree(self) -> MerkleTree:
-        """The Merkle tree, without the changes that wait for `fold` (R5)."""
+        """Returns the Merkle tree of the store. It lacks the latest writes until `fold` has added them (R5)."""
         return self._summaries.tree
 
     @property
     def mended(self) -> int:
-        """Leaves of the tree, and summaries of slots, that were found wrong."""
+        """Returns how many Merkle leaves and summaries of slots were found wrong and corrected since the start."""
         return self._summaries.mended
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], dict[int, int]]:
-        """The packed counts, and the numbers of counted keys that are marked as expired."""
+        """Returns two mappings by slot for a bucket: its packed counts, and how many of the counted keys are noted as expired."""
         summary = self._summaries.buckets.get(bucket)
         return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
 
@@ -328,7 +354,11 @@ class Records:
         return self._expiries.has_more
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """The same for the `memory` buckets alone."""
+        """Begins to list about `limit` rows of the `memory` buckets with start <= position < end, in the `wanted` slots.
+
+        `then` gets the (row key, checksum) pairs, and the position below which they are complete. Returns False if too many
+        walks are waiting.
+        """
         return self._search(set(self._memory_buckets), start, end, limit, wanted, checksum_if(bool), then)
 
     def search(
@@ -340,18 +370,32 @@ class Records:
         accepts: Callable[[bytes], bool],
         then: DigestsCallback,
     ) -> bool:
-        """List (row key, checksum) of the accepted records among about `limit` rows; False if too many walks wait."""
+        """Begins to search about `limit` rows with start <= position < end, in the `wanted` slots, for records that
+        `accepts`.
+
+        `then` gets their (row key, checksum) pairs, and the position that the search has reached. Returns False if too many
+        walks are waiting.
+        """
         return self._search(self._summaries.live, start, end, limit, wanted, checksum_if(accepts), then)
 
     def read_range(
         self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
     ) -> bool:
-        """List (row key, record), with the checksum in the place of a large record; False if too many walks wait."""
+        """Begins to read the records with start <= position < end in the `wanted` slots, up to about `limit` rows or
+        `bytes_max`.
+
+        `then` gets the (row key, record) pairs, and the position below which they are complete. For a large record, it gets
+        only the checksum. Returns False if too many walks are waiting.
+        """
         page = RecordPage(bytes_max)
         return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
 
     def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
-        """Returns the present records of these slots, for a worker. None means that ingested rows have to be flushed first."""
+        """Returns an iterator over the records of these slots from the storage key `start` on, which a worker has to advance.
+
+        If the slots have ingested rows that are not flushed, it requests their flush, and returns None. The caller then asks
+        again later.
+        """
         if not self._ingested.slots.isdisjoint(slots):
             self._ingested.is_awaited = True
             return None
@@ -368,11 +412,15 @@ class Records:
         wanted: bytes = b"",
         matches: Matches | None = None,
     ) -> bool:
-        """List (row key, verdict) of a bucket; False if too many walks wait."""
+        """Begins to apply `verdict` to about `limit` records of a bucket with start <= position < end.
+
+        `then` gets the (row key, result) pairs whose result is not empty, and the position below which they are complete.
+        Slots that are not `wanted`, and keys for which `matches` is false, may be skipped. Returns False if too many walks
+        are waiting.
+        """
         wanted = wanted or self._summaries.occupied(bucket)
-        if (
-            self._has_older and not wanted
-        ):  # Otherwise the walk would list memory far beyond the end of the engine's page.
+        # Without this limit, the walk would list memory far beyond the end of the engine's page.
+        if self._has_older and not wanted:
             slots = ALL_SLOTS * limit // max(1, (self.counts(bucket, b"") or Counts()).records)
             end = min(end, (start >> POSITION_BITS) + slots + 2 << POSITION_BITS)
         search_page = partial(search, self.peek_many, self._engine, self._worker, verdict, JUDGED_BYTES, then)
@@ -396,27 +444,27 @@ class Records:
 
     @property
     def memory_keys(self) -> int:
-        """The number of keys in `memory` buckets."""
+        """Returns the number of keys in all `memory` buckets."""
         return sum(len(bucket.entries) for bucket in self._memory_buckets.values())
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
-        """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
+        """Returns (slot, row key, record) of the next key to evict, or None if all `memory` buckets are within their limits."""
         for bucket in self._memory_buckets.values():
             if victim := bucket.victim():
                 return victim
         return None
 
     def spill(self, slot: int, row_key: bytes) -> None:
-        """Leaves a victim to the disk, in place of evicting it."""
+        """Turns a key of a `memory` bucket into an ordinary row on the disk, instead of evicting it."""
         self._memory_buckets[row_key[:BUCKET_BYTES]].spill(slot, row_key)
 
     def layers(self) -> list[list[dict[bytes, bytes]]]:
-        """The tables of memory, the newest first."""
+        """Returns the memtable, followed by the frozen memtable while that is being flushed. Each has one table for each slot."""
         return [self.tables, self._frozen] if self._frozen else [self.tables]
 
     @property
     def cache_bytes(self) -> int:
-        """About the memory of the records and pages in the cache."""
+        """Returns an estimate of the memory that the cached records and pages take."""
         return self._cache.bytes + self._engine.pages.cache.bytes
 
     def _set_live(
@@ -432,7 +480,7 @@ class Records:
                 del self._complete_in[next(iter(self._complete_in))]
 
     def _put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts the records whose keys are surely absent. Returns the positions of the others."""
+        """Puts those records into the memtable whose keys are surely absent. Returns the indexes of the other records."""
         # hot path
         complete = self._complete
         complete_in = self._complete_in
@@ -468,20 +516,30 @@ class Records:
         return others
 
     def _convert(self, slot: int, row_key: bytes) -> None:
-        """Has the next flush store a collection as pages, which an earlier release has stored whole (S10)."""
+        """Puts a cached collection that is stored as one row into the memtable, so that the next flush stores it as pages
+        (S10).
+
+        It does nothing while a flush runs, or if pages are not allowed for the row.
+        """
         is_live = self._live is None or row_key[:BUCKET_BYTES] in self._live
         if self.writes_pages and is_live and may_have_pages(row_key) and self._frozen is None:
             self._rewrite(slot, row_key)
 
     def _rewrite(self, slot: int, row_key: bytes) -> bool:
-        """Puts a record that the disk has lost into the memtable, if the cache has it. Returns whether it did."""
+        """Copies a record from the cache or another older layer of memory into the memtable, so that it is flushed again.
+
+        Returns False if the memtable already has the row, or if memory has no record of it.
+        """
         if row_key in self.tables[slot] or not (record := self._find_older(slot, row_key)):
             return False
         self.put(slot, row_key, None, record)
         return True
 
     def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
-        """The same for a range, in steps."""
+        """Copies the cached records of a lost range of keys into the memtable, so that they are flushed again.
+
+        It yields after each short step.
+        """
         count = 0
         for number, first in enumerate(lost.slots[:SHARDS]):
             of_buckets = [row_key for bucket in self._memory_buckets.values() for row_key in bucket.row_keys(first)]
@@ -496,18 +554,25 @@ class Records:
                     yield
 
     def _peek(self, slot: int, row_key: bytes) -> bytes | None:
-        """As `find`, for background work: it does not keep a key from being evicted."""
+        """Returns the row's record from memory, b"" if the row is surely absent, or None if only the disk can tell.
+
+        Unlike `find`, it never reads the engine, and does not count as a use of a key in a `memory` bucket.
+        """
         record = self.tables[slot].get(row_key)
         return self._find_older(slot, row_key) if record is None else record
 
     def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
-        """The record that a `put` replaces, if the memtable has none."""
+        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has none.
+
+        If the replaced record is unknown, and `base` does not say that it was absent, the slot's summary has to be rebuilt.
+        """
         record = self._find_older(slot, row_key)
         if record is None and base != b"" and not row_key.startswith(HINTS.prefix):  # hints are removed unread
             self._summaries.doubt(slot)
         return record or b""
 
     def _find_older(self, slot: int, row_key: bytes) -> bytes | None:
+        """Returns the row's record from the layers of memory below the memtable: b"" if it is surely absent, None if unknown."""
         if self._lost and storage_key(slot, row_key) in self._lost:
             return None
         if self._dropped.slots and self._dropped.has(slot, row_key):
@@ -532,6 +597,7 @@ class Records:
         return record
 
     def _evicted(self, row_key: bytes) -> None:
+        """Notes that memory no longer has all records of the row's slot, so that a miss there has to ask the engine."""
         prefix = row_key[:BUCKET_BYTES]
         if not (self._complete_count or self._complete_in) or (self._live is not None and prefix not in self._live):
             return
