@@ -45,22 +45,24 @@ from ringwise.core.repair.sync_peer import SyncPeer, reason_for
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.transfer.catch_up import CatchUp
 
-QUESTIONS_AT_ONCE = 8  # questions between two runs of the timers
-QUESTION_MS = 1.0  # what one costs both nodes, beside its keys
-HASHED_KEY_MS = 0.005  # the same for a key that is only hashed
-PATIENCE_ROUNDS = 6  # for a peer that lacks much, and makes no progress
+QUESTIONS_AT_ONCE = 8  # After so many questions, the round pauses until the next run of the timers.
+QUESTION_MS = 1.0  # A question costs both nodes so much time, besides its keys.
+HASHED_KEY_MS = 0.005  # A key that is only hashed costs so much time.
+PATIENCE_ROUNDS = 6  # A peer that lacks much gets so many rounds to make progress by itself.
 
 
 class Round(NodeProtocol):
-    """Compares this node with every peer, one after another."""
+    """Is one round of anti-entropy, which compares this node with its peers, one after another."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
-        """Only a round that an operator has asked for has a report."""
+        """Chooses the peers of the round, in random order. `report` collects what the round leaves out. It is None unless an
+        operator has asked for the round.
+        """
         super().__init__(shared)
         self._repair = repair
         self._tally = repair.tally
         self._report = report
-        self.slot = None if report is None else report.slot  # the only one that it compares
+        self.slot = None if report is None else report.slot  # the only slot to compare, or None for all
         self.is_requested = report is not None
         self.current: PeerRepair | None = None
         self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
@@ -101,7 +103,9 @@ class Round(NodeProtocol):
             self.current = None
 
     def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int] | None = None) -> None:
-        """Reports slots that were not compared with a peer. Without `slots`: all of the round that both nodes own."""
+        """Records in the round's report, if it has one, that slots were not compared with a peer. By default, these are all
+        slots of the round that both nodes own.
+        """
         if self._report is None:
             return
         if slots is None:
@@ -112,7 +116,9 @@ class Round(NodeProtocol):
         self._report.leave_out(peer, reason, slots)
 
     def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
-        """Evicts a cached key that a quorum of owners lacks. They may have evicted a later write, and lost its hint (S7)."""
+        """Notes that a peer lacks a key of a `memory` bucket, and evicts this node's copy once a quorum of owners lacks it.
+        They may have evicted a later write, and lost its hint (S7).
+        """
         lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
         if self._topology.may_be_alone(key.slot, lacking):
             record = self._store.find(key.slot, key.row_key)
@@ -121,7 +127,7 @@ class Round(NodeProtocol):
 
 
 class PeerRepair(NodeProtocol):
-    """Runs the part of a round that concerns one peer."""
+    """Runs the part of an anti-entropy round that concerns one peer."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, round_: Round, peer: NodeId) -> None:
         super().__init__(shared)
@@ -138,10 +144,14 @@ class PeerRepair(NodeProtocol):
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
     def run(self) -> None:
-        """Raises RemoteFailed."""
+        """Compares the shared slots with the peer, and exchanges the records that differ. The keys of `memory` buckets follow
+        if they are due. A peer that lacks much may be left to copy that by itself.
+
+        Raises RemoteFailed if the comparison has to be given up.
+        """
         round_ = self._round
         eviction = self._repair.eviction
-        compared = eviction.compared  # after another doubt, this set counts no more
+        compared = eviction.compared  # A later call of `doubt` makes this set void.
         has_caches = eviction.has_buckets and round_.slot is None and self.peer not in compared
         for count, found in enumerate(self.sync.of_shared_slots(round_.slot, round_.is_requested), 1):
             self.reached = max(self.reached, found.upto >> POSITION_BITS)
@@ -160,7 +170,9 @@ class PeerRepair(NodeProtocol):
             compared.add(self.peer)
 
     def close(self) -> None:
-        """Its parts refer back to it, and a node collects reference cycles only seldom."""
+        """Deletes the references to the helper objects, which refer back to this one. A node collects reference cycles only
+        seldom.
+        """
         del self._remote, self._pace, self.sync, self.exchange
 
     def _compare_caches(self) -> None:
@@ -173,7 +185,9 @@ class PeerRepair(NodeProtocol):
             self._remote.pause()  # a page takes a millisecond or two
 
     def _take(self, found: Finding) -> None:
-        """Notes a finding, exchanges the keys that are due, and waits until the budget allows the next question (S5)."""
+        """Counts and reports what one question to the peer has found, and exchanges the differing keys that are due. Then
+        waits until the budget for background work allows the next question (S5).
+        """
         self._tally.differing += found.copied
         if found.left_out:
             self._round.leave_out(self.peer, *found.left_out)
@@ -205,7 +219,7 @@ class PeerRepair(NodeProtocol):
 
 
 class AntiEntropy(NodeProtocol):
-    """Begins the rounds of this node, and tells their progress."""
+    """Starts this node's rounds of anti-entropy, and reports their progress."""
 
     def __init__(
         self,
@@ -215,7 +229,11 @@ class AntiEntropy(NodeProtocol):
         holds_up: Callable[[NodeId], bool],
         convert: Callable[[bytes], None],
     ) -> None:
-        """`convert` gets the row key of a linearizable key whose owners cannot be repaired (V10)."""
+        """Sets up the periodic rounds.
+
+        `holds_up` tells whether steps from before a change of owners keep this node from listing its keys for a peer.
+        `convert` is called with the row key of a linearizable key whose owners cannot be repaired by a merge (V10).
+        """
         super().__init__(shared)
         self.catch_up = catch_up
         self.eviction = eviction
@@ -226,12 +244,14 @@ class AntiEntropy(NodeProtocol):
         self.report: RoundReport | None = None  # of the last round that was asked for
         self.round: Round | None = None
         self.behind: dict[NodeId, tuple[int, float]] = {}  # from which position on a peer lacks much, and since when
-        self._due_ms: float | None = None  # the next round
+        self._due_ms: float | None = None  # when the next round is due
         self.job = shared.jobs.plan(self._plan, holds_records=self._holds_records)
         self._timer = self.job.timer
 
     def begin(self, slot: int | None = None) -> None:
-        """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
+        """Begins a round that an operator has asked for, on all slots or on one, with a new `report`. A round that is under
+        way is cancelled.
+        """
         self.eviction.doubt()
         self.report = RoundReport(slot, before=replace(self.tally))
         self._begin_round(self.report)
@@ -262,7 +282,9 @@ class AntiEntropy(NodeProtocol):
             self.report.is_over, self.report.tally = True, self.tally.since(self.report.before)
 
     def catches_up(self, peer: NodeId, position: int) -> bool:
-        """A peer lacks much from this position on. Returns whether it can be expected to copy that by itself."""
+        """Notes that a peer lacks many records from this position on, and returns whether it can be expected to copy them by
+        itself. It cannot if the position has not advanced for `PATIENCE_ROUNDS` repair intervals.
+        """
         before, since_ms = self.behind.get(peer, (-1, self._now.now_ms))
         if self._now.now_ms - since_ms > PATIENCE_ROUNDS * self._config.repair_interval_ms:
             return False
@@ -276,17 +298,19 @@ class AntiEntropy(NodeProtocol):
 
     @property
     def running(self) -> bool:
-        """A round is under way."""
+        """Returns whether a round is under way."""
         return self.round is not None
 
     @property
     def is_requested(self) -> bool:
-        """The round under way was asked for."""
+        """Returns whether a round that an operator has asked for is under way."""
         return self.round is not None and self.round.is_requested
 
     @property
     def percent(self) -> int:
-        """How far the last round that was asked for has come: 100 only when it is over."""
+        """Returns the progress of the round that an operator has asked for, in percent. It is 100 only if no such round is
+        under way.
+        """
         if self.round is None or not self.is_requested:
             return 100
         done: float = self.round.peer_count - len(self.round.waiting)
@@ -296,19 +320,21 @@ class AntiEntropy(NodeProtocol):
 
     @property
     def with_peer(self) -> NodeId | None:
-        """The peer with which this node compares itself at the moment."""
+        """Returns the peer with which this node is comparing its data, or None if there is none at the moment."""
         return None if self._current is None else self._current.peer
 
     @property
     def ready(self) -> int:
-        """The number of slots with a complete tree, which can be compared."""
+        """Returns how many slots have a complete Merkle tree, and so can be compared."""
         return self._store.tree.ready.count(1, 0, self._topology.slots)
 
     def _holds_records(self) -> bool:
-        """Returns whether a record is on its way between this node and a peer, or waits for the disk (V8)."""
+        """Returns whether a record is on its way between this node and a peer, or waits for the disk. Tombstones must not be
+        collected meanwhile (V8).
+        """
         return self._current is not None and bool(self._current.exchange.batch or self._current.sync.is_copying)
 
     @property
     def left(self) -> int:
-        """Keys that differ, and are not exchanged yet."""
+        """Returns how many differing keys are waiting to be exchanged with the present peer."""
         return 0 if self._current is None else len(self._current.exchange)

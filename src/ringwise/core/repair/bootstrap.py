@@ -49,20 +49,21 @@ COLLECTIONS_AT_ONCE = 16  # To store so many takes the event loop one or two mil
 
 
 class Bootstrap(NodeProtocol):
-    """Copies the data of slots that this node is to own, as long as the topology says so."""
+    """Copies the data of the slots that this node is to own from their present owners, the *donors*. It works for as long as
+    the topology has such slots.
+    """
 
     def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp) -> None:
         super().__init__(shared)
         self.donors: dict[NodeId, Donor] = {}
         self.received = 0  # keys, since the start of the node
-        self.received_bytes = 0  # of records
+        self.received_bytes = 0  # the size of the received records
         self.unreadable = 0
-        self._epoch = 0  # of `_slots`
-        self._slots: dict[Replicas, list[int]] = {}  # to be copied
+        self._epoch = 0  # `_slots` was computed for this epoch.
+        self._slots: dict[Replicas, list[int]] = {}  # the slots to copy, by the nodes that store them
         self._since = 0  # the epoch from which on this node gets all writes to `_slots`
-        self._synced_from: int | None = (
-            None  # once all is copied and flushed: the log position behind the merged records
-        )
+        # Once all is copied and flushed, this is the log position behind the merged records.
+        self._synced_from: int | None = None
         # Its records are of slots that move, of which nothing is collected (T4).
         self.job = shared.jobs.plan(self._plan, holds_records=never)
         self.timer = self.job.timer
@@ -77,7 +78,7 @@ class Bootstrap(NodeProtocol):
 
     @property
     def slots(self) -> dict[Replicas, list[int]]:
-        """The slots whose data this node has to copy, by the nodes that store them."""
+        """Returns the slots whose data this node has to copy, grouped by the set of nodes that stores them."""
         topology = self._topology
         if self._epoch != topology.epoch:
             self._epoch = topology.epoch
@@ -96,7 +97,9 @@ class Bootstrap(NodeProtocol):
 
     @property
     def is_done(self) -> bool:
-        """Whether this node has all data of the present slots on its disk."""
+        """Returns whether this node has copied all data of the slots that it is taking over, and has it on its disk. Returns
+        False if there are no such slots.
+        """
         store = self._store
         if not self.active or self._synced_from is None or store.failed or self.job.purpose != self._purpose:
             return False
@@ -104,7 +107,7 @@ class Bootstrap(NodeProtocol):
 
     @property
     def share(self) -> float:
-        """The progress with the present slots, from 0 to 1."""
+        """Returns the progress of the present copying, from 0 to 1. It is 1 if there is nothing to copy."""
         if not self.active:
             return 1.0
         shares = [donor.share for donor in self.donors.values()]
@@ -112,7 +115,7 @@ class Bootstrap(NodeProtocol):
 
     @property
     def waits_for(self) -> list[NodeId]:
-        """Donors that are needed and cannot be reached."""
+        """Returns the donors that are down, and without which the copying cannot finish."""
         unreachable = [peer for peer, donor in self.donors.items() if not (self._peers.is_up(peer) or donor.done)]
         return unreachable if unreachable and self.active and not self._has_enough() else []
 
@@ -140,8 +143,11 @@ class Bootstrap(NodeProtocol):
 
     @property
     def _purpose(self) -> object:
-        """The copying begins anew when this changes. The data from before a flush are void (T5). And if the slots were other
-        nodes' for a while, this one has missed writes."""
+        """Returns a value that identifies the present task of copying, which begins anew when the value changes.
+
+        It changes with the slots, and when a bucket is flushed, because the data from before are void (T5). It also changes
+        if the slots belonged to other nodes for a while, because this node has then missed writes.
+        """
         return self.slots, self._since, self._buckets.void_count
 
     def _plan(self) -> float:
@@ -180,7 +186,9 @@ class Bootstrap(NodeProtocol):
         self._synced_from = position
 
     def _copy_round(self, donors: Sequence[Donor], slots: int) -> int:
-        """Copies so many consecutive slots from these donors, and returns the number for the next round."""
+        """Copies the next `slots` consecutive slots from these donors. Returns how many slots the next round should take, so
+        that it fills about a sixteenth of the memtable.
+        """
         end_slot = min(ALL_SLOTS, min(each.next_slot for each in donors) + slots)
         before_bytes = sum(each.sent_bytes for each in donors)
         for donor in donors:
@@ -191,7 +199,9 @@ class Bootstrap(NodeProtocol):
         return max(1, min(ROUND_SLOTS_MAX, int(slots * growth)))
 
     def _staged_roots(self) -> dict[int, int]:
-        """Returns, by slot, what the staged collections of all donors will add to the Merkle roots."""
+        """Returns, by slot, what the large collections that are received but not stored yet will add to this node's Merkle
+        roots.
+        """
         roots: dict[int, int] = {}
         for donor in self.donors.values():
             for slot, root in donor.ingestion.staged_roots.items():
@@ -199,9 +209,10 @@ class Bootstrap(NodeProtocol):
         return roots
 
     def _store_collections(self) -> bool:
-        """Stores the large collections whose pages are on the disk by now, and returns whether there were any.
+        """Stores the received large collections whose pages are on the disk by now, and returns whether there were any.
 
-        Other donors may have left out a slot because of such a collection. So if it cannot be stored, all of them are asked.
+        If one cannot be stored, it is fetched again from all donors, because the others may have left out its slot on its
+        account.
         """
         has_stored = False
         for donor in self.donors.values():
@@ -214,7 +225,9 @@ class Bootstrap(NodeProtocol):
         return has_stored
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """The owner that leaves gives the slots. If it is down, or cannot read all of them, the others do."""
+        """Assigns these slots, which `replicas` store, to their donors. The owner that leaves is the only donor. If none
+        leaves, or it is down or cannot read all records, all serving owners are donors.
+        """
         leaving = replicas.leaving
         peers = replicas.serving
         if leaving is not None and self._peers.is_up(leaving):
@@ -232,7 +245,8 @@ class Bootstrap(NodeProtocol):
     def _has_enough(self) -> bool:
         """Returns whether enough donors of each slot are done to have given every write that a majority acknowledged.
 
-        A donor may have left out a slot because another one has sent its collections. So all of these have to be stored first.
+        All received large collections have to be stored first, because a donor may have left out a slot whose collections
+        another donor has sent.
         """
         return not self._has_staged_collections() and all(map(self._is_copied, self.slots))
 
@@ -246,7 +260,11 @@ class Bootstrap(NodeProtocol):
         return self._are_enough(replicas, done, whole) and self._are_enough(local, done, whole)  # T7
 
     def _are_enough(self, replicas: Replicas, done: set[NodeId], whole: set[NodeId]) -> bool:
-        """`whole`: those of the donors in `done` that could read all records."""
+        """Returns whether the donors in `done` suffice for the slots of `replicas`. `whole` has those of them that could read
+        all records.
+
+        They suffice if `whole` has the leaving owner or a majority of the owners, or if all other owners are done.
+        """
         count = len(replicas.owners)
         # A majority, and not only as many as see each acknowledged write. Otherwise N could grow twice while a majority of the
         # first owners still follows an older document.

@@ -24,9 +24,9 @@ from ringwise.core.repair.ranges import Range, ranges_of
 from ringwise.core.repair.report import Reason
 from ringwise.core.repair.sync_peer import SyncPeer
 
-PART_KEYS = 16  # at most, on average: to list them costs about as much as the question itself
-PARTS_MIN = 4  # of a leaf
-GAP_PARTS = 1  # between two parts that differ: to list so many more is cheaper than another question
+PART_KEYS = 16  # A part has at most so many on average. To list them costs about as much as the question itself.
+PARTS_MIN = 4  # A leaf has at least so many parts.
+GAP_PARTS = 1  # To list so many equal parts between two that differ is cheaper than another question.
 
 
 class DifferingKey(NamedTuple):
@@ -34,13 +34,13 @@ class DifferingKey(NamedTuple):
 
     slot: int
     row_key: bytes
-    local: bytes  # digest
-    remote: bytes  # digest
+    local: bytes  # this node's digest
+    remote: bytes  # the peer's digest
     seen_ms: float
 
 
 class Finding(NamedTuple):
-    """Tells what one question has found."""
+    """Tells what one question to a peer has found while the two nodes compare their keys."""
 
     upto: int = 0  # the position that the sync has reached
     listed: int = 0  # keys that the peer has there
@@ -52,7 +52,9 @@ class Finding(NamedTuple):
 
 
 class Comparison(NodeProtocol):
-    """Compares the keys and digests of a range with those of a peer. All methods may raise RemoteFailed."""
+    """Compares this node's keys in a range, and the checksums of their records, with those of a peer. All methods may raise
+    RemoteFailed.
+    """
 
     def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
         super().__init__(remote.shared)
@@ -61,15 +63,19 @@ class Comparison(NodeProtocol):
         self._responder = responder
 
     def pages(self, keys: Range, caches: bool = False) -> Iterator[Finding]:
-        """Yields a finding for each page. With `caches`, it compares only the rows of `memory` buckets (S7)."""
+        """Compares a range with the peer page by page, and yields a finding with the differing keys of each page. With
+        `caches`, it compares only the rows of `memory` buckets (S7).
+        """
         while keys:
             yield (found := self.page(keys, caches))
             keys = keys.behind(found.upto)
 
     def parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
-        """As `pages`, for a leaf of about so many keys. It lists only the parts whose hashes differ, or cannot be computed.
+        """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields the findings. It divides the leaf
+        into parts, and lists only the keys of those whose hashes differ, or cannot be computed.
 
-        `difference` is the XOR of both nodes' hashes of the leaf, if known. Once the parts add up to it, the rest is equal.
+        `difference` is the XOR of both nodes' hashes of the leaf, if known. Once the parts add up to it, the rest of the leaf
+        is equal.
         """
         part_bits = LEAF_SHIFT - max(PARTS_MIN - 1, key_count // PART_KEYS).bit_length()
         found = 0
@@ -90,7 +96,9 @@ class Comparison(NodeProtocol):
             leaf = leaf.behind(asked.end)
 
     def _compare_parts(self, keys: Range, part_bits: int) -> list[int]:
-        """Returns the XOR of both nodes' hashes for each of the first parts, as far as both could compute them."""
+        """Divides the range into parts of 2^`part_bits` positions, and returns for each part the XOR of this node's hash and
+        the peer's, which is 0 if they are equal. The list covers only the first parts, as far as both nodes could hash them.
+        """
         self.remote.wait_for_link()
         own = self._responder.own_parts(self._job, keys.start, keys.end, part_bits)
         if not own:

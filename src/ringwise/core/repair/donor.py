@@ -59,7 +59,9 @@ class CopyContext(NamedTuple):
 
 
 class Donor(NodeProtocol):
-    """Stands for another owner, and has the progress of the copy from it. Its methods wait on the fiber of the job."""
+    """Copies rows from one present owner of some slots, the donor, to this node, and keeps the progress of that copy. Its
+    methods wait on the fiber of the job.
+    """
 
     def __init__(self, shared: SharedState, context: CopyContext, peer: NodeId) -> None:
         super().__init__(shared)
@@ -83,7 +85,9 @@ class Donor(NodeProtocol):
         self._tries: dict[bytes, int] = {}  # It counts their tries, by row key.
 
     def add(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Has the donor give these slots, too."""
+        """Adds these slots, which `replicas` store, to those that are copied from the donor. The copying then starts again at
+        its first slot.
+        """
         self.gives.append(replicas)
         self.slots += len(slots)
         for slot in slots:
@@ -106,18 +110,22 @@ class Donor(NodeProtocol):
         return not (self.has_work(ALL_SLOTS) or self.ingestion.has_collections)
 
     def has_work(self, end_slot: int) -> bool:
-        """Returns whether `copy_slots` has anything to do."""
+        """Returns whether a slot below `end_slot` is still to be copied from the donor, or a single record is still to be
+        fetched.
+        """
         return bool(self.next_slot < end_slot or self._differing or self._failed)
 
     @property
     def share(self) -> float:
-        """Returns the progress, from 0 to 1."""
+        """Returns the progress of the copy from this donor, from 0 to 1."""
         return 1.0 if self.done else 0.95 * (1 - min(self.left, self.slots) / max(1, self.slots))
 
     def copy_slots(self, end_slot: int, staged_roots: Mapping[int, int], between_batches: Callable[[], object]) -> None:
-        """Copies the donor's slots below `end_slot`. If that fails, it returns after a pause, and the next call goes on.
+        """Copies the donor's slots below `end_slot`, and calls `between_batches` after each batch. If the copy fails, it
+        returns after a pause, and the next call goes on.
 
-        `staged_roots` has what the staged collections of all donors will add to this node's Merkle roots.
+        Slots whose Merkle roots equal the donor's are left out. `staged_roots` has what the collections that are received but
+        not stored yet will add to this node's roots.
         """
         context = self._context
         try:
@@ -137,7 +145,9 @@ class Donor(NodeProtocol):
                 self._job.sleep(RETRY_MS)
 
     def _differing_slots(self, sync: RangeSync, end_slot: int, staged_roots: Mapping[int, int]) -> list[int]:
-        """Returns the next slots, without those in which this node has the same records as the donor."""
+        """Returns the slots below `end_slot` that are still to be copied, without those whose Merkle roots show that this
+        node has the same records as the donor.
+        """
         first = self.next_slot
         slots = list(compress(range(first, end_slot), self._wanted[first:end_slot]))
         sync.fold()
@@ -151,7 +161,9 @@ class Donor(NodeProtocol):
         return [slot for slot in slots if slot not in equal]
 
     def _copy_batches(self, sync: RangeSync, slots: list[int], between_batches: Callable[[], object]) -> None:
-        """Copies these slots from `_start` on. Raises RemoteFailed."""
+        """Copies the rows of these slots batch by batch, beginning at the storage key `_start`, which it advances. Raises
+        RemoteFailed if the donor or this node's store fails.
+        """
         pace = self._context.pace
         ticket = 0
         while slots:
@@ -174,7 +186,9 @@ class Donor(NodeProtocol):
                 return
 
     def _ask(self, remote: SyncPeer, slots: list[int], ticket: int) -> tuple[RowBatch, bytes, int]:
-        """Returns the next batch, the start of the following one or b"", and the ticket for that. Raises RemoteFailed."""
+        """Asks the donor for the next batch of rows. Returns the batch, the storage key at which the following batch starts,
+        or b"" after the last, and the ticket with which the donor continues its read. Raises RemoteFailed.
+        """
         pace = self._context.pace
         rows_max = min(BATCH_ROWS_MAX, pace.keys_at_once)
         bytes_max = self._config.frame_bytes_max * BULK_FRAMES
@@ -196,13 +210,17 @@ class Donor(NodeProtocol):
         return batch, following if reply.ticket else b"", reply.ticket
 
     def _has_record(self, key: bytes) -> bool:
-        """Returns whether this node is known to have a record under a storage key, which may be empty."""
+        """Returns whether this node is known, without a read from disk, to have a record under this storage key. Returns
+        False for an empty key.
+        """
         return bool(key and self._store.find(*split_storage_key(key)))
 
     # -- storing
 
     def _store_batch(self, remote: SyncPeer, batch: RowBatch) -> None:
-        """Ingests a batch, and merges the rows that the store sets aside. Raises RemoteFailed."""
+        """Stores a batch of the donor's rows in bulk, and merges those that the store sets aside, such as rows whose keys
+        this node has. A row that is only a checksum, or whose merge fails, is fetched later. Raises RemoteFailed.
+        """
         if not (batch.keys or batch.pages):
             return
         others = iter(self._ingest(remote, batch).others.items())
@@ -232,17 +250,23 @@ class Donor(NodeProtocol):
         return ingested
 
     def store_collections(self, staged: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """Stores staged collections of this donor, and returns those for which that has failed."""
+        """Stores large collections from this donor whose pages are on the disk, and returns those that could not be stored.
+        Both dictionaries have records by row key.
+        """
         return {row_key: record for row_key, record, state in self._intake.merge(staged) if state is None}
 
     def let_requests_pass(self) -> None:
-        """Goes on in a later turn. A pause would last until the next run of the timers."""
+        """Suspends the job until a later turn, so that requests are served meanwhile. It waits for an empty task of a worker,
+        because `job.pause` would last until the next run of the timers.
+        """
         self._job.wait(partial(self._store.compute, bool))
 
     # -- single records
 
     def fetch_later(self, row_key: bytes, checksum: bytes) -> None:
-        """Has a record fetched by its key, unless the donor does not give its slot, or this node has this checksum."""
+        """Queues a record to be fetched from the donor by its key. Does nothing if the donor does not give its slot, or this
+        node's record already has this checksum.
+        """
         slot = slot_of_row(row_key)
         if self._wanted[slot] and row_key[:BUCKET_BYTES] in self._live:
             local = (self._store.find(slot, row_key) or b"")[CHECKSUM]
@@ -250,7 +274,9 @@ class Donor(NodeProtocol):
                 self._differing.append(DifferingKey(slot, row_key, local, checksum, self._now.now_ms))
 
     def _fetch(self, sync: RangeSync, failed_max: int) -> None:
-        """Fetches the differing keys, until no more than so many wait for another try."""
+        """Fetches and merges the records that `fetch_later` has queued. It retries failed ones until at most `failed_max` are
+        left. After `TRIES_MAX` tries, a record is reported as unreadable.
+        """
         while self._differing or len(self._failed) > failed_max:
             if not self._differing:  # The donor repairs a damaged record by itself if it can (S4).
                 sync.remote.wait_for_link(self._now.now_ms + RETRY_MS)
@@ -271,7 +297,9 @@ class Donor(NodeProtocol):
                     self._report_unreadable()
 
     def _skip(self) -> None:
-        """Leaves a place that a disk does not give back to the other donors. Each time, twice as many slots are left out."""
+        """Skips slots that the donor's disk cannot read, and reports them, so that they are left to the other donors. Each
+        further skip in a row leaves out twice as many slots.
+        """
         self._start = min(ALL_SLOTS, self.next_slot + (1 << self._skips)).to_bytes(2)
         self._read_tries = 0
         self._skips = min(self._skips + 1, SKIP_DOUBLINGS_MAX)

@@ -27,27 +27,30 @@ from ringwise.core.repair.tally import RepairTally
 from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
-BULK_KEYS = 1000  # in a page with records: two or three milliseconds
-BULK_FRAMES = 4  # its bytes at most, in usual frames
-PARTS_MAX = 128  # in a question
+BULK_KEYS = 1000  # A page with records has at most so many, which take two or three milliseconds.
+BULK_FRAMES = 4  # A page with records is at most as large as so many usual frames.
+PARTS_MAX = 128  # One question is about at most so many parts of a leaf.
 HASHED_KEYS_MAX = 2500  # for one answer about parts: a millisecond of the event loop, and some more of a worker
-FOLDED_AT_ONCE = 1000  # writes: a millisecond or two
-FOLDS_MAX = (
-    20  # tries of a comparison that waits for the tree; then it goes on, and may find differences that do not exist
-)
-WAITING_MAX = 100  # questions; each peer asks one at a time
+FOLDED_AT_ONCE = 1000  # To add so many writes to the tree takes a millisecond or two.
+# A comparison waits so many times for the tree. Then it goes on, and may find differences that do not exist.
+FOLDS_MAX = 20
+WAITING_MAX = 100  # So many questions may wait for the tree. Each peer asks one at a time.
 
 _FROM_DIGITS = bytes.maketrans(b"01", b"\0\1")
 
 
 def pack_slots(wanted: bytes, first: int, last: int) -> bytes:
-    """A bit for each of the slots first <= slot < last; `wanted` has a byte for each slot, 1 or 0."""
+    """Packs the flags of the slots first <= slot < last into one bit each, for a message. `wanted` has a byte for each slot,
+    1 or 0.
+    """
     bits = wanted[first:last].translate(b"01" + bytes(254)).decode()
     return int(bits or "0", 2).to_bytes((last - first + 7) // 8, "big")
 
 
 def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
-    """The reverse: a byte for each of all slots, 0 outside the range. Without bits, all are wanted, and the result is empty."""
+    """Expands the bits that `pack_slots` has made into one byte for each slot, which is 0 outside first <= slot < last. Empty
+    input stands for all slots, and gives an empty result.
+    """
     if not packed:
         return b""
     bits = f"{int.from_bytes(packed, 'big'):0{last - first}b}"[: last - first]
@@ -55,12 +58,16 @@ def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
 
 
 def _to_send(record: bytes) -> bytes:
-    """b"" for one that has to be read by its key."""
+    """Returns the record if it can be sent in a page. Returns b"" for a mere checksum or a delta, so that the peer has to
+    read the record by its key.
+    """
     return record if len(record) > DIGEST_BYTES and not is_delta(record) else b""
 
 
 def _are_parts(numbers: list[int], shared: bytes) -> bool:
-    """Returns whether the numbers of a question name up to PARTS_MAX whole parts of one shared slot."""
+    """Returns whether the numbers of a question are valid: a start, an end and a number of bits that divide a range within
+    one shared slot into at most `PARTS_MAX` whole parts.
+    """
     if len(numbers) != 3 or not 0 <= numbers[2] <= POSITION_BITS:
         return False
     start, end, part_bits = numbers
@@ -70,23 +77,27 @@ def _are_parts(numbers: list[int], shared: bytes) -> bool:
 
 
 class HashResponder(NodeProtocol):
-    """Knows the hashes of this node, for its peers and for its own comparisons."""
+    """Provides this node's Merkle hashes and lists of keys, both for the questions of peers and for its own comparisons."""
 
     def __init__(self, shared: SharedState, tally: RepairTally, holds_up: Callable[[NodeId], bool]) -> None:
-        """`holds_up`: whether steps from before a change of owners keep this node from listing its keys for a peer."""
+        """Sets up the responder. `holds_up` tells whether steps from before a change of owners keep this node from listing
+        its keys for a peer.
+        """
         super().__init__(shared)
         self._holds_up = holds_up
         self.tally = tally
-        self._shared_slots: dict[NodeId, bytes] = {}  # under this epoch:
+        self._shared_slots: dict[NodeId, bytes] = {}  # This caches `shared_with` for `_shared_slots_epoch`.
         self._shared_slots_epoch = 0
-        self._waiting: list[tuple[Link, GetHashes, int]] = []  # for the tree; the number counts their tries
+        self._waiting: list[tuple[Link, GetHashes, int]] = []  # questions that wait for the tree, with their tries
         config = self._config
         self.bulk_keys = max(1, min(BULK_KEYS, config.frame_bytes_max // (USUAL_KEY_BYTES + 2 * DIGEST_BYTES)))
         self.page_keys = min(PAGE_KEYS, self.bulk_keys)
         self._timer = self._timers.add(self._answer_waiting)
 
     def _answer_waiting(self) -> float:
-        """Answers the questions that wait for the tree, if it is up to date."""
+        """Tries again to answer the questions that wait for the Merkle tree to take in recent writes. Returns when this timer
+        has to run next.
+        """
         waiting = self._waiting
         self._waiting = []
         for link, question, tries in waiting:
@@ -94,7 +105,7 @@ class HashResponder(NodeProtocol):
         return SOON if self._waiting else inf
 
     def shared_with(self, peer: NodeId) -> bytes:
-        """By slot: 1 if both nodes own it, else 0."""
+        """Returns a byte for each slot, which is 1 if both this node and the peer own the slot, and else 0."""
         topology = self._topology
         me = self._peers.me
         if self._shared_slots_epoch != topology.epoch:
@@ -108,7 +119,9 @@ class HashResponder(NodeProtocol):
         return shared
 
     def send_hashes(self, link: Link, question: GetHashes, tries: int = 0) -> None:
-        """Answers now, or in a later turn if the tree lacks recent writes. `tries`: those so far."""
+        """Answers a peer's question about Merkle hashes, or refuses it. If the tree lacks recent writes, the answer is put
+        off to a later turn. `tries` counts how often it has been put off.
+        """
         refusal = self._refuse_epoch(question.epoch)
         if not refusal and question.level == messages.PARTS:
             self._hash_parts(link, question)
@@ -125,7 +138,9 @@ class HashResponder(NodeProtocol):
         self._peers.post(link, self._encode(HashesReply(question.id, hashes, refusal)))
 
     def _hash_parts(self, link: Link, question: GetHashes) -> None:
-        """Answers when the store has read the rows. A question that names no parts of a shared slot gets no hashes."""
+        """Has the store hash the parts of a large leaf that a peer asks about, and sends the hashes when they are ready. A
+        question that names no valid parts of a shared slot gets an empty list.
+        """
 
         def send(hashes: list[int], refusal: int = 0) -> None:
             refusal = self._refuse_epoch(question.epoch) or refusal
@@ -139,7 +154,9 @@ class HashResponder(NodeProtocol):
             send([], messages.OVERLOADED)
 
     def own_parts(self, job: Job, start: int, end: int, part_bits: int) -> list[int]:
-        """Waits for this node's own answer about parts. It is empty if the store is too busy, or cannot read them."""
+        """Waits for this node's hashes of the parts of a range, each of 2^`part_bits` positions, and returns them. The list
+        may cover only the first parts. It is empty if the store is too busy, or cannot read the rows.
+        """
 
         def request(then: HashesCallback) -> None:
             if not self._store.part_hashes(start, end, part_bits, HASHED_KEYS_MAX, then):
@@ -149,7 +166,11 @@ class HashResponder(NodeProtocol):
         return hashes
 
     def send_digests(self, link: Link, question: GetDigests) -> None:
-        """Answers with the keys of a range, when the store has listed them."""
+        """Answers a peer's question about a range with a page of its keys and their checksums, once the store has listed
+        them. The question may also ask for the records, or only for the slots' Merkle roots.
+
+        It is refused if the epochs differ, or this node cannot list the keys at present.
+        """
         refusal = self._refuse_epoch(question.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
             refusal = messages.OVERLOADED
@@ -187,9 +208,10 @@ class HashResponder(NodeProtocol):
         self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 
     def roots(self, first: int, last: int) -> list[int]:
-        """For first <= slot < last, the hash of its records; 0 if there are none, or if its tree is not ready.
+        """Returns the Merkle root of each slot with first <= slot < last. A root is 0 if the slot has no records, or its tree
+        is not ready.
 
-        Empty if the trees do not tell of all records: with `memory` buckets (S7), or after a burst of writes.
+        The list is empty if the trees do not cover all records: with `memory` buckets (S7), or after a burst of writes.
         """
         tree = self._store.tree
         if any(map(is_memory_row, self._live)) or not self._store.fold(2 * FOLDED_AT_ONCE):
@@ -197,13 +219,17 @@ class HashResponder(NodeProtocol):
         return list(map(mul, tree.roots[first:last], tree.ready[first:last]))
 
     def _encode(self, message: HashesReply | DigestsReply) -> bytes:
-        """A message as a frame, whose bytes are counted."""
+        """Encodes a reply as a frame, and adds its size to the tally of bytes that are sent for hashes."""
         frame = encode(message)
         self.tally.hash_bytes += len(frame)
         return frame
 
     def hashes_of(self, level: int, numbers: list[int], peer: NodeId) -> list[int | None]:
-        """This node's own answer to a question, over the slots that it shares with the peer."""
+        """Returns this node's Merkle hashes at one level, over the slots that it shares with the peer: the root, all groups,
+        the slots of the groups in `numbers`, or the leaves of the slots in `numbers`.
+
+        The hashes of a slot that is not shared, or has no complete tree, are None.
+        """
         tree = self._store.tree
         shared = self.shared_with(peer)
         match level:

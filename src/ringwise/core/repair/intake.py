@@ -35,7 +35,7 @@ from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.transfer.catch_up import CatchUp
 from ringwise.core.transfer.transfer_queue import TRANSFERS_MAX
 
-LOADS_MAX = 100  # at once
+LOADS_MAX = 100  # So many records are loaded from the disk at once.
 
 _prefix_of: Callable[[bytes], bytes] = itemgetter(slice(BUCKET_BYTES))
 
@@ -43,13 +43,12 @@ _prefix_of: Callable[[bytes], bytes] = itemgetter(slice(BUCKET_BYTES))
 class Merged(NamedTuple):
     row_key: bytes
     theirs: bytes  # the peer's record, or its stub
-    state: (
-        bytes | None
-    )  # this node's record now; None if one of the nodes could not read its own, or this one cannot write
+    # This is the node's record after the merge. It is None if either node could not read its own, or this one cannot write.
+    state: bytes | None
 
 
 class Intake(NodeProtocol):
-    """Takes in the records of one peer, on the fiber of a job."""
+    """Stores the records that repair gets from one peer, merging each with this node's own. It runs on the fiber of a job."""
 
     def __init__(
         self,
@@ -61,7 +60,9 @@ class Intake(NodeProtocol):
         *,
         is_new_owner: bool,
     ) -> None:
-        """`count` gets the number and the bytes of the records of which this node has lacked something."""
+        """Sets up the intake for one peer. `count` is called with the number and the size in bytes of the records that have
+        brought this node something new.
+        """
         super().__init__(shared)
         self._job = job
         self._cancellations = job.cancellations
@@ -69,11 +70,13 @@ class Intake(NodeProtocol):
         self._peer = peer
         self._count = count
         self.is_new_owner = is_new_owner
-        self.gained = 0  # such records so far
-        self.joins = 0  # with a record of this node, so far
+        self.gained = 0  # So many records have brought this node something new.
+        self.joins = 0  # So many records have met a record of this node.
 
     def store_page(self, page: dict[bytes, bytes], old: float) -> list[bytes]:
-        """Takes the intact records of a page whose stamps are below `old`. Returns the row keys for which that has failed."""
+        """Stores those of the peer's records, given by row key, whose stamps are below `old`, and ignores the newer ones. The
+        records have to be intact. Returns the row keys of those that could not be stored.
+        """
         others: list[bytes] = []
         for row_keys in self._batches(page):
             records = list(map(page.__getitem__, row_keys))
@@ -94,7 +97,9 @@ class Intake(NodeProtocol):
         ]
 
     def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
-        """Returns the wanted row keys by their incarnations, because a chunk of the log has only one."""
+        """Returns the page's row keys in one list for each incarnation of a bucket, because a chunk of the log can hold only
+        one. Rows of flushed, dropped and `memory` buckets are left out.
+        """
         batches: dict[bytes, list[bytes]] = {}
         for prefix, row_keys in groupby(page, _prefix_of):
             if prefix in self._live and not is_memory_row(prefix):  # S7: owners evict different keys
@@ -102,7 +107,9 @@ class Intake(NodeProtocol):
         return list(batches.values())
 
     def _store_rows(self, rows: Chunk) -> list[bytes]:
-        """Offers a batch of simple rows to the store, and returns the row keys of those that it does not take."""
+        """Logs and stores a batch of rows without merging them. Returns the row keys of those that the store refuses, because
+        this node may have a record that needs a merge.
+        """
         if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
             self._shared.synced_log.note()
         if self._store.find(rows.slots[0], rows.row_keys[0]):  # then it probably has most of these keys
@@ -114,7 +121,9 @@ class Intake(NodeProtocol):
         return [rows.row_keys[at] for at in refused]
 
     def _note_bases(self, rows: Chunk) -> None:
-        """Lets the store replace each own record whose join with the peer's is just the peer's."""
+        """Finds the rows whose merge with this node's record would just give the peer's record. It sets their base in `rows`
+        to the checksum of this node's record, so that the store replaces that record.
+        """
         for at, (local, record) in enumerate(
             zip(map(self._store.find, rows.slots, rows.row_keys), rows.records, strict=True)
         ):
@@ -124,7 +133,9 @@ class Intake(NodeProtocol):
                 self.joins += 1
 
     def merge(self, records: dict[bytes, bytes]) -> list[Merged]:
-        """Joins each record with this node's own. Those that wait for the disk or the peer do so side by side."""
+        """Merges each of the peer's records, given by row key, into this node's own, and returns the outcome for each. Merges
+        that wait for the disk or for the peer run side by side.
+        """
         merged: list[Merged] = []
 
         def merge_one(row_key: bytes) -> None:
@@ -179,5 +190,9 @@ class Intake(NodeProtocol):
 
 
 def _is_simple(record: bytes) -> bool:
-    """The votes of a linearizable key have to be in the log (R7). Of an indexed collection it gets changes, which need a base."""
+    """Returns whether a peer's record can be stored as it is, in a batch with others.
+
+    The votes of a linearizable key cannot, because they have to be in the log (R7). Nor can an indexed collection, because
+    the log gets its changes, which need a base.
+    """
     return is_ordinary_state(record) and as_indexed(record) is None

@@ -1,4 +1,4 @@
-"""The last step of anti-entropy: if a key differs at a second look, too, both nodes get each other's record (R5).
+"""The last step of anti-entropy: if a key still differs after a delay, both nodes get each other's record (R5).
 
     differs ── repair_confirm_ms ──▶ Read ─▶ does the peer still have the same record?
                                                 │ yes                     │ no: a write has reached it
@@ -33,7 +33,9 @@ DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds a
 
 
 class KeyExchange(NodeProtocol):
-    """Keeps the differing keys of one sync until their second look."""
+    """Queues the keys that differ between this node and one peer. If a key still differs after a delay, both nodes get the
+    merged record. The delay tells a lasting difference from a write that is under way.
+    """
 
     def __init__(
         self,
@@ -42,7 +44,9 @@ class KeyExchange(NodeProtocol):
         leave_out: Callable[[Reason, list[int]], None],
         convert: Callable[[bytes], None],
     ) -> None:
-        """`leave_out` gets the slots of keys that still differ."""
+        """Sets up an empty queue. `leave_out` is called with a reason and the slots of keys that could not be repaired.
+        `convert` is called with the row key of a linearizable key whose states cannot be merged.
+        """
         super().__init__(sync.remote.shared)
         self._sync = sync
         self._remote = sync.remote
@@ -52,7 +56,7 @@ class KeyExchange(NodeProtocol):
         self._differing: deque[DifferingKey] = deque()
         self.batch: list[DifferingKey] = []  # their records are under way (V8)
         self._not_before_ms = 0.0
-        self._room_of_key = 1  # of the longest one since `_differing` was empty
+        self._room_of_key = 1  # The longest key since the queue was empty counts as so many usual ones.
 
     def __len__(self) -> int:
         return len(self._differing) + len(self.batch)
@@ -67,7 +71,9 @@ class KeyExchange(NodeProtocol):
         self._differing.append(key)
 
     def run(self, to_the_end: bool = False) -> None:
-        """Exchanges the keys that are due. It waits for the others only if there are too many, or `to_the_end`."""
+        """Exchanges the records of the queued keys whose delay has passed. It waits for the delay of the other keys only if
+        too many are queued, or with `to_the_end`.
+        """
         while self._differing:
             seen_ms = self._differing[0].seen_ms
             confirm_ms = self._config.repair_confirm_ms

@@ -48,7 +48,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, key_of
 
 LEAF_BITS = 6
-LEAVES = 1 << LEAF_BITS  # of a slot
+LEAVES = 1 << LEAF_BITS  # A slot has so many leaves.
 LEAF_SHIFT = POSITION_BITS - LEAF_BITS  # a position without these bits is the number of its leaf
 GROUP_SLOTS = 128  # near the square root of all slots: an answer has one or two kilobytes at either level
 GROUPS = ALL_SLOTS // GROUP_SLOTS
@@ -57,12 +57,14 @@ HASH_SHIFT = 64 - LEAF_BITS  # of the 64 bits that begin with hash48
 
 
 def term(row_key: bytes, digest: bytes) -> int:
-    """The part of a leaf's hash that comes from one key: 0 without a record, whose digest is b""."""
+    """Returns the hash that one key adds by XOR to its Merkle leaf. `digest` is the checksum of the key's record; it is b""
+    if there is no record, and the result is then 0.
+    """
     return xxh3_64_intdigest(row_key + digest) if digest else 0
 
 
 def leaf_of(slot: int, key: bytes) -> int:
-    """The number of a key's leaf, over all slots."""
+    """Returns the number of the Merkle leaf to which a key belongs. Leaves are numbered across all slots."""
     return slot << LEAF_BITS | xxh3_64_intdigest(key) >> HASH_SHIFT
 
 
@@ -80,7 +82,9 @@ def _unpack_leaves(number: int) -> array[int]:
 
 
 def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes:
-    """Returns the packed leaves of an entry of a `BucketTree`, big-endian and without zeros in front."""
+    """Returns the 64 leaf hashes of one slot as a big-endian number without leading zero bytes, with the first leaf in the
+    lowest 64 bits. The arguments are the columns of the slot's entry in a `BucketTree`.
+    """
     # hot path
     if hashes is None:
         return (root.to_bytes(8) + bytes(8 * sum(numbers))).lstrip(b"\0")
@@ -95,7 +99,9 @@ def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes
 
 
 def _spread(numbers: bytes, hashes: array[int]) -> array[int]:
-    """Returns all leaves of a slot in their order."""
+    """Returns an array of all 64 leaves of a slot, in which the leaves with these `numbers` have these `hashes`, and all
+    others are 0.
+    """
     leaves = _NO_LEAVES[:]
     for at, leaf in enumerate(numbers):
         leaves[leaf] = hashes[at]
@@ -136,10 +142,10 @@ class _ColumnValues(ValuesView[int]):
 
 
 class BucketTree:
-    """The part of the trees that comes from one bucket.
+    """Has the Merkle hashes that come from one bucket.
 
-    It is a table in columns, with an *entry* for each slot in use. An entry has the root, the numbers of the leaves in use, and
-    their hashes in the same order. A single leaf needs no array of hashes, because it equals the root.
+    It is a table in columns, with an *entry* for each slot in use. An entry has the root, the numbers of the leaves in use,
+    and their hashes in the same order. A single leaf needs no array of hashes, because it equals the root.
     """
 
     def __init__(self) -> None:
@@ -169,7 +175,9 @@ class BucketTree:
         return _INTEGERS[len(self.entries)]
 
     def add_terms(self, entry: int, leaf: int, terms: int) -> None:
-        """Adds terms to a leaf and to its root, or removes them."""
+        """XORs `terms`, the hashes of some keys, into one leaf of an entry and into its root. That adds the keys, or removes
+        them if they were there.
+        """
         numbers = self.leaf_numbers[entry]
         if leaf not in numbers:
             numbers = self.add_leaf(entry, leaf)
@@ -178,7 +186,9 @@ class BucketTree:
         self.root_hashes[entry] ^= terms
 
     def add_leaf(self, entry: int, leaf: int) -> bytes:
-        """Makes room for a leaf, if possible in the place of an empty one. Returns the new numbers of the entry's leaves."""
+        """Adds a leaf with the hash 0 to an entry, if possible in the place of an empty leaf. Returns the new numbers of the
+        entry's leaves.
+        """
         numbers = self.leaf_numbers[entry]
         hashes = self.leaf_hashes[entry]
         number = ALL_LEAVES[leaf : leaf + 1]
@@ -225,7 +235,7 @@ class BucketTree:
         return int.from_bytes(encode_leaves(self.leaf_numbers[entry], self.leaf_hashes[entry], self.root_hashes[entry]))
 
     def leaves_of(self, slot: int) -> dict[int, int]:
-        """Returns the leaves of a slot that are not 0, by their numbers within it."""
+        """Returns the hashes of a slot's leaves that are not 0, by the number of the leaf within the slot."""
         if (entry := self.entries.get(slot)) is None:
             return {}
         hashes = self.leaf_hashes[entry] or (self.root_hashes[entry],)
@@ -233,26 +243,32 @@ class BucketTree:
 
 
 class MerkleTree:
-    """The trees of all slots of one node."""
+    """Has the Merkle trees of all slots of one node."""
 
     def __init__(self) -> None:
         self.buckets: dict[bytes, BucketTree] = {}  # by prefix
-        self.roots = _no_roots()  # of all of them; changed in place
-        self.ready = bytearray(ALL_SLOTS)  # by slot
+        self.roots = _no_roots()  # by slot, the XOR of the roots of all buckets; changed in place
+        self.ready = bytearray(ALL_SLOTS)  # It has a 1 for each slot whose tree is complete.
 
     def apply(self, slot: int, row_key: bytes, old: bytes, new: bytes) -> None:
-        """A record with digest `new` has replaced one with digest `old`. The digest of no record is b""."""
+        """Updates the tree after a record with the checksum `new` has replaced one with the checksum `old`. The checksum of
+        no record is b"".
+        """
         self.add(row_key[:BUCKET_BYTES], leaf_of(slot, key_of(row_key)), term(row_key, old) ^ term(row_key, new))
 
     def add(self, prefix: bytes, leaf: int, terms: int) -> None:
-        """Adds terms to a leaf of a bucket, or removes them."""
+        """XORs `terms`, the hashes of some keys, into a leaf of the bucket with this prefix, and into the root of its slot.
+        That adds the keys, or removes them if they were there.
+        """
         bucket = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree())
         slot = leaf >> LEAF_BITS
         bucket.add_terms(bucket.entry_of(slot), leaf % LEAVES, terms)
         self.roots[slot] ^= terms
 
     def include(self, prefix: bytes, bucket: BucketTree | None) -> None:
-        """From now on, the tree has this part for the prefix, or none."""
+        """Replaces the hashes of the bucket with this prefix by `bucket`, or removes them if it is None, and updates the
+        roots of the slots.
+        """
         before = self.buckets.pop(prefix, None)
         if bucket is not None:
             self.buckets[prefix] = bucket
@@ -263,11 +279,11 @@ class MerkleTree:
                 roots[slot] ^= of_bucket[entry]
 
     def forget(self, slot: int) -> None:
-        """The tree of a slot may be wrong, and is not compared."""
+        """Marks the tree of a slot as not ready, because it may be wrong. The slot is then not compared."""
         self.ready[slot] = 0
 
     def clear(self) -> None:
-        """There are no records, so all trees are empty and complete."""
+        """Empties all trees and marks them as ready, for a node that has no records."""
         self.buckets.clear()
         self.roots[:] = _no_roots()
         self.ready[:] = b"\x01" * ALL_SLOTS
@@ -290,7 +306,7 @@ class MerkleTree:
         return [reduce(xor, compress(roots[i : i + GROUP_SLOTS], shared[i : i + GROUP_SLOTS]), 0) for i in starts]
 
     def slots(self, group: int, shared: bytes) -> list[int | None]:
-        """The roots of a group's slots: None for a slot that is not shared, or not ready."""
+        """Returns the root of each slot in a group, or None for a slot that is not ready, or for which `shared` has a 0."""
         first = group * GROUP_SLOTS
         slots = range(first, first + GROUP_SLOTS)
         return [self.roots[slot] if shared[slot] and self.ready[slot] else None for slot in slots]

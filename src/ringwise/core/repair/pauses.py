@@ -6,8 +6,8 @@ from math import inf
 from ringwise.core.config import NO_LIMIT
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 
-PAUSE_SHARE = 0.5  # of the time that an answer took
-BUSY_SHARE = 4.0  # of the time that it took longer than the fastest one
+PAUSE_SHARE = 0.5  # A pause lasts this share of the time that an answer took.
+BUSY_SHARE = 4.0  # It grows by so many times the answer's excess over the fastest one.
 PAUSE_MS_MAX = 50.0  # many times the work of an answer: one that takes far longer has waited for a busy machine
 IDLE_REQUESTS = 2  # So many are no load: somebody looks at the status.
 IDLE_REQUESTS_PER_S = 50.0
@@ -17,37 +17,41 @@ AHEAD_MS = 20.0  # A copy may be so far ahead of its limits, because a pause end
 
 
 class Pauses:
-    """How long a node waits after each answer to questions of one kind.
+    """Computes how long background work waits after each answer to its questions, which are all of one kind.
 
-    An answer that takes longer than others did has waited for requests, at the donor or here. So the requests go first.
+    An answer that takes longer than others did has waited for clients' requests, at the peer or here. So the pause grows, and
+    the requests go first.
     """
 
     def __init__(self) -> None:
         self._fastest_ms = inf
 
     def after(self, took_ms: float) -> float:
-        """The pause after an answer that took so long, in ms."""
+        """Returns how many milliseconds to pause after an answer that took `took_ms`. The pause grows with the answer's
+        excess over the fastest one so far.
+        """
         self._fastest_ms = min(self._fastest_ms, took_ms)
         return min(PAUSE_MS_MAX, PAUSE_SHARE * took_ms + BUSY_SHARE * (took_ms - self._fastest_ms))
 
 
 class Pace(NodeProtocol):
-    """Says when a copy may ask its next question. The copy gets a share of the time, which shrinks with the load of clients.
+    """Says when a copy of records from a peer may ask its next question. The copy gets a share of the time, which shrinks
+    with the load of clients.
 
-    It also keeps the limit on the bytes a second, and that on the keys a second if there is one.
+    It also enforces the limit on bytes a second, and that on keys a second if there is one.
     """
 
     def __init__(self, shared: SharedState, keys_per_s: Callable[[], int]) -> None:
-        """`keys_per_s` returns 0 if there is no such limit."""
+        """Begins with the assumption that clients keep the nodes busy. `keys_per_s` returns the limit on keys a second, or 0
+        if there is none.
+        """
         super().__init__(shared)
         self._keys_per_s = keys_per_s
         self._paid_until_ms = 0.0  # At this time, the work so far is within all limits.
-        self._requests_per_s = (
-            BUSY_REQUESTS_PER_S  # The two nodes have served so many since the answer before the last.
-        )
-        self._requests: dict[
-            bytes, tuple[int, float]
-        ] = {}  # For each peer, it has their count at its last answer, and when.
+        # The two nodes have served requests at this rate since the answer before the last.
+        self._requests_per_s = BUSY_REQUESTS_PER_S
+        # For each peer, this has the two nodes' count of requests at its last answer, and the time of that answer.
+        self._requests: dict[bytes, tuple[int, float]] = {}
 
     @property
     def due_ms(self) -> float:
@@ -59,11 +63,13 @@ class Pace(NodeProtocol):
 
     @property
     def keys_at_once(self) -> int:
-        """Returns how many keys one question may bring within the limit."""
+        """Returns how many keys one question may bring: a tenth of the limit for one second, and at least 1."""
         return max(1, (self._keys_per_s() or NO_LIMIT) // 10)
 
     def note_requests(self, peer: bytes, count: int) -> None:
-        """Notes how many requests the peer has served, as an answer has told."""
+        """Updates the estimate of the clients' load on both nodes. `count` is the number of requests that the peer has served
+        so far, as its latest answer tells.
+        """
         now_ms = self._now.now_ms
         count += self._shared.requests
         if peer in self._requests:
@@ -77,7 +83,9 @@ class Pace(NodeProtocol):
         self._requests[peer] = count, now_ms
 
     def pay(self, keys: int, asked_ms: float, size_bytes: int = 0) -> None:
-        """Notes that a question has brought so many keys and bytes, and that these are stored."""
+        """Accounts for a question that was asked at `asked_ms`, and whose keys and bytes are now stored. This moves `due_ms`,
+        the time of the next question, far enough to keep all limits.
+        """
         took_ms = self._now.now_ms - asked_ms
         load = min(1.0, self._requests_per_s / BUSY_REQUESTS_PER_S) if self.has_clients else 0.0
         by_time_ms = took_ms + min(PAUSE_MS_MAX, BUSY_SHARE * load * max(1.0, took_ms))

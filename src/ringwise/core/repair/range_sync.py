@@ -8,7 +8,7 @@ It runs on the fiber of a job, and yields a `Finding` after each question. That 
 decides what becomes of them. A new owner gets its rows in another way (donor.py), and only fetches single records here.
 
 Invariants
-* A copy takes only records that are older than any write under way. These need no second look. Nor does a
+* A copy takes only records that are older than any write under way. These need no second check. Nor does a
   large collection, of which a page tells no age, if this node lacks it or most of its neighbours.
 * A copy only brings records. If it is the peer that lacks many, the finding says so.
 * Hashes that differ are only a reason to look at the keys. Listing the keys corrects a small leaf, and the scrub a large one.
@@ -43,22 +43,24 @@ from ringwise.core.repair.report import Reason
 from ringwise.core.repair.sync_peer import SyncFailed, SyncPeer, reason_for
 
 AT_ONCE = {SLOTS: 8, LEAVES: 16}  # groups or slots in a question: an answer has 1,024 hashes, or 9 KB
-CHILDREN = {SLOTS: GROUP_SLOTS, LEAVES: merkle_tree.LEAVES}  # hashes for each of these
+CHILDREN = {SLOTS: GROUP_SLOTS, LEAVES: merkle_tree.LEAVES}  # Each group or slot has so many hashes below it.
 MUCH = 32  # differing hashes in an answer. To descend into them costs more than to try a page of records
 COPIED_FOR_ONE = 32  # records cost as much to copy as it costs to find one in the trees
 RECORD_BYTES = 512  # a larger record counts as several of these
-GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
+GAP_KEYS = 8  # To list so many equal keys between two leaves that differ is cheaper than another question.
 LARGE_SLOT_KEYS = 12_800  # with more, the keys of a leaf do not fit into a page, and its parts are compared first
 NEARLY_ALL = 0.9  # of a page. If an owner lacks less, to read its own range is cheaper than to look up the equal keys
-LOOKUPS_MAX = 1000  # between two pauses: a whole page
-JOINS_MAX = 100  # the same for keys that it has: some milliseconds
+LOOKUPS_MAX = 1000  # So many absent keys, a whole page, are stored between two pauses.
+JOINS_MAX = 100  # So many keys that this node has are merged between two pauses, in some milliseconds.
 BATCH_KEYS_FIRST = 32  # the size of the records is not known yet
 BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty microseconds, during which requests wait
 BATCH_BYTES = 512 * 1024  # if records vary, twice as much is under way, beside one value of any size: less than 1 MiB
 
 
 class RangeSync(NodeProtocol):
-    """Syncs with one peer. All methods wait on the fiber of its job, and may raise RemoteFailed."""
+    """Finds the keys in which this node and one peer differ, by their Merkle trees, and copies records that this node lacks.
+    All methods wait on the fiber of its job, and may raise RemoteFailed.
+    """
 
     def __init__(self, remote: SyncPeer, responder: HashResponder, intake: Intake, pace: Pace) -> None:
         super().__init__(remote.shared)
@@ -72,12 +74,15 @@ class RangeSync(NodeProtocol):
         self.is_equal = True  # no hash has differed, and no tree was missing
         self.is_copying = False  # an owner has asked for a page of records, and has not stored it yet (V8)
         self._batch_keys = BATCH_KEYS_FIRST
-        self._lacks_most = False  # of the last page
-        self._has_paid = False  # to copy it
-        self._were_absent = False  # most of the keys that it has last stored
+        self._lacks_most = False  # This node lacked nearly all records of the last page.
+        self._has_paid = False  # To copy the last page was cheaper than to search it.
+        self._were_absent = False  # Most of the keys that were stored last were new to this node.
 
     def of_shared_slots(self, only_slot: int | None, is_thorough: bool) -> Iterator[Finding]:
-        """Syncs the slots that both nodes own. Those without a complete tree are listed if `is_thorough`, and else left out."""
+        """Syncs the slots that both nodes own, or only `only_slot`, and yields a finding after each question to the peer.
+
+        For a slot without a complete tree, the keys are listed and compared if `is_thorough`. Otherwise the slot is left out.
+        """
         self.fold()
         if only_slot is not None:
             yield from self._descend(LEAVES, [only_slot], is_thorough)
@@ -94,7 +99,11 @@ class RangeSync(NodeProtocol):
         yield from self._descend(SLOTS, groups, is_thorough)
 
     def _descend(self, level: int, parents: list[int], is_thorough: bool) -> Iterator[Finding]:
-        """Syncs the slots of some groups, or the leaves of some slots."""
+        """Compares the Merkle hashes below `parents` with the peer's, descends into those that differ, and yields the
+        findings. Where many differ, it first copies records in bulk.
+
+        At the level SLOTS, the parents are groups of slots. At the level LEAVES, they are slots.
+        """
         for at in range(0, len(parents), AT_ONCE[level]):
             some = parents[at : at + AT_ONCE[level]]
             yield Finding((some[0] * GROUP_SLOTS if level == SLOTS else some[0]) << POSITION_BITS)
@@ -112,7 +121,9 @@ class RangeSync(NodeProtocol):
                 yield from self._compare_leaves(differing)
 
     def _compare_leaves(self, leaves: list[int]) -> Iterator[Finding]:
-        """Lists the keys of the small leaves, and descends into the large ones."""
+        """Finds the differing keys in these Merkle leaves, and yields the findings. It lists all keys of a small leaf, but
+        first compares the hashes of the parts of a large one.
+        """
         large = set()
         if self._topology.allows(Format.PART_HASHES):
             slots = {leaf >> LEAF_BITS for leaf in leaves}
@@ -123,7 +134,9 @@ class RangeSync(NodeProtocol):
         yield from self._as_far_as_readable(self._descend_into_leaf, ranges)
 
     def _descend_into_leaf(self, leaf: Range) -> Iterator[Finding]:
-        """Compares the parts of a leaf if it still differs: a write may have been under way, or a repair may have come."""
+        """Compares the parts of a large leaf with the peer, and yields the findings. It first checks that the leaf still
+        differs, because a write may have been under way, or a repair may have come.
+        """
         slot, at = divmod(leaf.start >> LEAF_SHIFT, merkle_tree.LEAVES)
         self.fold()
         own, theirs = (hashes[at] for hashes in self._both_hashes(LEAVES, [slot]))
@@ -132,7 +145,9 @@ class RangeSync(NodeProtocol):
         yield from self.comparison.parts(leaf, self._store.records_in(slot) >> LEAF_BITS, difference)
 
     def _both_hashes(self, level: int, parents: list[int]) -> tuple[list[int | None], list[int | None]]:
-        """Returns the hashes of this node, and those of the peer."""
+        """Returns this node's Merkle hashes below `parents` at this level, and then the peer's. Raises SyncFailed if their
+        numbers differ.
+        """
         theirs = self.remote.hashes(level, parents)
         own = self._responder.hashes_of(level, parents, self._peer)
         if len(own) != len(theirs):
@@ -140,7 +155,9 @@ class RangeSync(NodeProtocol):
         return own, theirs
 
     def _compare_hashes(self, level: int, parents: list[int]) -> tuple[list[int], list[int]]:
-        """Returns the numbers of the hashes that differ, and the shared slots of which a node has no complete tree."""
+        """Compares the Merkle hashes below `parents` with the peer's. Returns the numbers of the groups, slots or leaves that
+        differ, and the shared slots for which either node has no complete tree.
+        """
         own, theirs = self._both_hashes(level, parents)
         shared = self._responder.shared_with(self._peer)
         if level <= GROUPS and not self._store.tree.all_ready(shared):
@@ -158,7 +175,11 @@ class RangeSync(NodeProtocol):
         return differing, sorted(treeless)
 
     def _copy_while_it_pays(self, keys: Range) -> Iterator[Finding]:
-        """Copies the old records that differ. It leaves all others to the descent, and so a range in which it gains few."""
+        """Copies the peer's records in a range page by page, and yields a finding for each page. It stops at the first page
+        that brings this node too few new records, and leaves the rest to the comparison of hashes.
+
+        Recent records are not copied, because their writes may still be under way.
+        """
         while keys:
             asked_ms = self.wait_for_room()
             gained = self._intake.gained
@@ -179,7 +200,9 @@ class RangeSync(NodeProtocol):
             keys = keys.behind(page.end)
 
     def _copy_old_records(self, keys: Range, old: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
-        """Takes the records of one page whose stamps are below `old`. Returns the page, and the own records that it has read."""
+        """Gets one page of the peer's records, and stores those that differ and have stamps below `old`. Large records are
+        fetched by their keys. Returns the page, and the records of this node that it has read for the comparison, by row key.
+        """
         page, theirs = self._ask_for_records(keys, self._page_keys if self._has_paid else self._responder.page_keys)
         own = {} if self._lacks_most else self._own_records(keys._replace(end=page.end))
         rows = dict(row for row in theirs.items() if row[1] != own.get(row[0])) if own else theirs
@@ -202,7 +225,9 @@ class RangeSync(NodeProtocol):
         return page, own
 
     def _own_records(self, keys: Range) -> dict[bytes, bytes]:
-        """Reads a page of this node's records past the cache, so that equal ones need no look-up. It may lack some."""
+        """Returns a page of this node's records in the range, by row key, so that equal records of the peer need no look-up.
+        The read bypasses the cache, and the result may be incomplete.
+        """
         limit = 2 * self._page_keys
         bytes_max = 2 * self._page_bytes
         rows, _ = self._job.list_rows(
@@ -211,7 +236,9 @@ class RangeSync(NodeProtocol):
         return {row_key: record for row_key, record in rows or () if not is_memory_row(row_key)}
 
     def _as_far_as_readable(self, sync: Callable[[Range], Iterator[Finding]], ranges: list[Range]) -> Iterator[Finding]:
-        """Leaves out the rest of each range that the peer cannot list at present."""
+        """Runs `sync` on each range, and yields its findings. If the peer is overloaded or cannot read a range, it yields a
+        finding that reports the rest of that range as left out, and goes on with the next range.
+        """
         for keys in ranges:
             upto = keys.start
             try:
@@ -224,14 +251,18 @@ class RangeSync(NodeProtocol):
                 yield Finding(upto, left_out=(reason_for(failure), keys.behind(upto).slots))
 
     def _are_near(self, last: int, leaf: int) -> bool:
-        """Returns whether few keys lie between two leaves of a slot. The leaves there are equal, so the peer has no more."""
+        """Returns whether two differing leaves should be listed in one range: they are adjacent, or are in one slot with few
+        keys between them. The leaves between them are equal, so the peer has no more keys there than this node.
+        """
         if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
             return last + 1 == leaf
         leaves = self._store.tree.leaves_of(leaf >> LEAF_BITS)
         return sum(map(bool, leaves[last % len(leaves) + 1 : leaf % len(leaves)])) <= GAP_KEYS
 
     def fold(self) -> None:
-        """Gives the tree a moment to take in the latest writes."""
+        """Adds the latest writes to this node's Merkle tree, in portions with pauses between them. It gives up after
+        `FOLDS_MAX` portions.
+        """
         for _ in range(FOLDS_MAX):
             if self._store.fold(FOLDED_AT_ONCE):
                 return
@@ -249,14 +280,18 @@ class RangeSync(NodeProtocol):
         return self._config.frame_bytes_max * (1 if self._pace.has_clients else BULK_FRAMES)
 
     def wait_for_room(self) -> float:
-        """Waits until the next page is due, and returns that time."""
+        """Waits until the pace allows the next question to the peer, and the memtable has room. Returns the time at which the
+        wait has ended.
+        """
         self.remote.wait_for_link(self._pace.due_ms)
         while self._store.pressure >= 1:  # the rest of the memtable is for clients
             self.remote.pause()
         return self._now.now_ms
 
     def _ask_for_records(self, keys: Range, limit: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
-        """Returns a page, and its intact records. Large (V4) and damaged ones (S4) have to be fetched by their keys."""
+        """Asks the peer for a page of at most `limit` rows with their records. Returns the page, and its intact records by
+        row key. Large (V4) and damaged records (S4) are missing there, and have to be fetched by their keys.
+        """
         limit = min(limit, self._page_keys)
         page = self.remote.page(keys.start, keys.end, limit, keys.wanted, records=True, bytes_max=self._page_bytes)
         self._pace.note_requests(self._peer, page.requests)
@@ -268,7 +303,9 @@ class RangeSync(NodeProtocol):
         return page, {row_key: record for row_key, record in rows if record and is_intact(record)}
 
     def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
-        """Returns those of some rows of the page that are not known to be equal here."""
+        """Returns a `DifferingKey` for each of these row keys of the peer's page, unless this node is known to have an equal
+        record.
+        """
         digests = page.by_row() if row_keys else {}
         keys = []
         for row_key in sorted(row_key for row_key in row_keys if row_key[:BUCKET_BYTES] in self._live):
@@ -280,12 +317,16 @@ class RangeSync(NodeProtocol):
     # -- single records
 
     def next_batch(self, keys: Iterable[DifferingKey]) -> list[DifferingKey]:
-        """Returns the first keys for a `fetch`. They are of one incarnation (T5), and their records have about BATCH_BYTES."""
+        """Returns as many of the first keys as one `fetch` should take. They belong to one incarnation of one bucket (T5),
+        and their records are expected to have about `BATCH_BYTES`.
+        """
         batch = list(islice(keys, self._batch_keys))
         return list(takewhile(lambda key: key.row_key[:BUCKET_BYTES] == batch[0].row_key[:BUCKET_BYTES], batch))
 
     def fetch(self, batch: list[DifferingKey], only_unchanged: bool = False) -> list[Merged]:
-        """Merges the peer's records that still differ. `only_unchanged` leaves out those that were written since the listing."""
+        """Reads these keys from the peer, merges the records that still differ into this node's own, and returns the outcome
+        for each of them. With `only_unchanged`, it leaves out records that the peer has changed since it listed them.
+        """
         merged: list[Merged] = []
         size = 0
         absent = FOR_PAGES if self._store.writes_pages and may_have_pages(batch[0].row_key) else b""
@@ -309,13 +350,17 @@ def _unsent(page: DigestsReply, intact: dict[bytes, bytes]) -> Iterable[bytes]:
 
 
 def _pays(needed: int, records: list[bytes]) -> bool:
-    """Returns whether it is cheaper to copy these records than to find the needed ones among them."""
+    """Returns whether it is cheaper to copy all these records than to find the `needed` ones among them through the Merkle
+    trees. `needed` is their number.
+    """
     cost = max(1, len(records), sum(map(len, records)) // RECORD_BYTES)
     return 2 * needed > len(records) or needed * COPIED_FOR_ONE >= cost
 
 
 def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
-    """Counts the own records of which the peer has missed a write before the stamp `old`. A large one is only a checksum here."""
+    """Counts this node's records in `own` that the peer's page lacks or has in an older version. Only records with stamps
+    below `old` count. A large record is only a checksum here, and counts if the page lacks its key.
+    """
     theirs = dict(zip(page.row_keys, page.records, strict=False))
     count = 0
     for row_key, record in own.items():

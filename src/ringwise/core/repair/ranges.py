@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import POSITION_BITS, slots_of_range
 
-GAP_SLOTS = 64  # between two wanted slots: one question is faster than two, although it passes these
+GAP_SLOTS = 64  # To pass so many slots between two wanted ones is faster than another question.
 
 
 class Range(NamedTuple):
@@ -30,7 +30,9 @@ class Range(NamedTuple):
 
 
 def ranges_of_slots(slots: list[int], gap: int = GAP_SLOTS) -> list[Range]:
-    """Returns ranges that have exactly these slots, which have to ascend."""
+    """Returns ranges of positions that select exactly these slots, which have to ascend. Slots that are at most `gap` apart
+    share a range, whose `wanted` leaves out the slots between them.
+    """
     wanted = bytearray(ALL_SLOTS)
     for slot in slots:
         wanted[slot] = 1
@@ -40,7 +42,9 @@ def ranges_of_slots(slots: list[int], gap: int = GAP_SLOTS) -> list[Range]:
 def ranges_of(
     numbers: Iterable[int], bits: int, are_near: Callable[[int, int], bool], wanted: bytes = b""
 ) -> list[Range]:
-    """Returns the ranges of ascending slots or leaves, and joins near ones. A position has `bits` bits below such a number."""
+    """Returns ranges of positions that cover these ascending numbers of slots or leaves. Two successive numbers share a range
+    if `are_near` says so. Each number covers 2^`bits` positions.
+    """
     ranges: list[Range] = []
     last = -1
     for number in numbers:

@@ -33,12 +33,12 @@ from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.ranges import Range
 from ringwise.core.repair.sync_peer import SyncPeer, cannot_copy
 
-LOADS_MAX = 32  # at once; each is a read of its own at other owners
+LOADS_MAX = 32  # So many records are loaded at once. Each is a read of its own at other owners.
 RETRY_MS = 1_000.0
 
 
 class _RangeRefill(NodeProtocol):
-    """The progress with one lost range."""
+    """Fetches the records of one lost range from the other owners, and keeps the progress with each owner."""
 
     def __init__(self, shared: SharedState, job: Job, responder: HashResponder, lost: LostRange) -> None:
         super().__init__(shared)
@@ -58,7 +58,9 @@ class _RangeRefill(NodeProtocol):
         return Range(slots.start << POSITION_BITS, slots.stop << POSITION_BITS, wanted.ljust(ALL_SLOTS, b"\0"))
 
     def go_on(self) -> None:
-        """Asks each owner in turn, as far as it answers, until enough of them have listed their keys."""
+        """Has each other owner in turn list its keys in the range, and fetches those that this node has lost, until enough
+        owners have listed all theirs. If an owner fails, the next call goes on with it at the same page.
+        """
         for peer in self._unlisted:
             if not self.is_done:
                 with suppress(RemoteFailed):  # `records_lost` stays, and the next call goes on at the same page
@@ -101,7 +103,9 @@ class _RangeRefill(NodeProtocol):
 
 
 class Votes(Protocol):
-    """The acceptor's votes (consensus/vote_table.py) have no second copy, so it writes the lost ones again from memory."""
+    """Is what a refill needs of the acceptor's votes (consensus/vote_table.py). No other node has a copy of them, so the
+    acceptor writes the lost ones again from memory.
+    """
 
     @property
     def is_loaded(self) -> bool: ...
@@ -111,7 +115,9 @@ class Votes(Protocol):
 
 
 class Refill(NodeProtocol):
-    """Refills all lost ranges of this node. One that has to wait does not hold up the others."""
+    """Refills the ranges of rows that this node has lost with damaged blocks, from the other owners. A range that has to wait
+    does not hold up the others.
+    """
 
     def __init__(self, shared: SharedState, responder: HashResponder, steps: Votes) -> None:
         super().__init__(shared)

@@ -24,7 +24,9 @@ class Reason(Enum):
 
 
 def reason_of(refusal: int) -> Reason:
-    """Of a peer's refusal (core/peers/messages.py). 0 stands for an answer that does not fit the question."""
+    """Returns the reason to report for a peer's code of refusal (core/peers/messages.py). The code 0 stands for an answer
+    that does not fit the question.
+    """
     if refusal in (messages.BEHIND, messages.STALE):
         return Reason.TOPOLOGY_CHANGED
     return Reason.UNREADABLE if refusal in (0, messages.DAMAGED) else Reason.OVERLOADED
@@ -32,9 +34,11 @@ def reason_of(refusal: int) -> Reason:
 
 @dataclass(slots=True)
 class RoundReport:
-    """Stays until the next request, whatever rounds the node begins by itself."""
+    """Has the outcome of a round of anti-entropy that an operator has asked for. It stays until the next such request,
+    whatever rounds the node begins by itself.
+    """
 
-    slot: int | None  # the only one that was asked for
+    slot: int | None  # the only slot that was asked for, or None for all
     is_over: bool = False
     before: RepairTally = field(default_factory=RepairTally)  # of the node, when the round began
     tally: RepairTally = field(default_factory=RepairTally)  # of the round alone, when it is over

@@ -35,10 +35,12 @@ class _Reader(NamedTuple):
 
 
 class RowSender(NodeProtocol):
-    """Answers `GetRows`. It keeps at most one reader for each peer."""
+    """Sends batches of rows to the new owners of slots, in answer to `GetRows`. It keeps at most one reader for each peer."""
 
     def __init__(self, shared: SharedState, holds_up: Callable[[NodeId], bool]) -> None:
-        """`holds_up` returns whether steps from before a change of owners keep this node from sending rows to a peer."""
+        """Sets up the sender. `holds_up` tells whether steps from before a change of owners keep this node from sending rows
+        to a peer.
+        """
         super().__init__(shared)
         self._holds_up = holds_up
         self._readers: dict[NodeId, _Reader] = {}
@@ -46,7 +48,9 @@ class RowSender(NodeProtocol):
         self._timer = self._timers.add(self._forget_idle_readers)
 
     def receive(self, link: Link, question: GetRows) -> None:
-        """Has a worker make the next batch, and sends it."""
+        """Has a worker make the next batch of rows that a peer asks for, and sends it. The question is refused if the epochs
+        differ, or this node cannot read the rows at present.
+        """
         refusal = self._refuse_epoch(question.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
             refusal = messages.OVERLOADED

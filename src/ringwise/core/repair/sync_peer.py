@@ -28,7 +28,7 @@ class SyncFailed(RemoteFailed):
 
 
 def reason_for(failure: RemoteFailed) -> Reason:
-    """Returns what an operator is told about a failure."""
+    """Returns the reason that an operator is given for a failed comparison with a peer."""
     if isinstance(failure, SyncFailed):
         return failure.reason
     if isinstance(failure, PeerDown):
@@ -49,13 +49,17 @@ class SyncPeer(Remote):
     def __init__(
         self, shared: SharedState, job: Job, peer: NodeId, obstacle: Callable[[], Reason | None], tally: RepairTally
     ) -> None:
-        """`obstacle` returns a reason if the job has to give up. `tally` counts the bytes of questions about hashes and keys."""
+        """Sets up the questions to one peer. `obstacle` returns a reason if the job has to give up, which raises SyncFailed.
+        `tally` counts the bytes of the questions about hashes and keys.
+        """
         super().__init__(job, peer, ANSWER_TIMEOUTS * shared.config.request_timeout_ms, partial(_give_up_at, obstacle))
         self.shared = shared
         self._tally = tally
 
     def hashes(self, level: int, numbers: list[int]) -> list[int | None]:
-        """Returns the root, the hashes of all groups, of the slots of some groups, of the leaves of some slots, or of parts."""
+        """Asks the peer for its Merkle hashes at one level, and returns them: the root, all groups, the slots of the groups
+        in `numbers`, the leaves of the slots in `numbers`, or the parts of a range.
+        """
         answer = self.ask(messages.GetHashes, HashesReply, level, numbers)
         self._tally.hash_bytes += self.asked_bytes
         reply = answer()
@@ -64,7 +68,10 @@ class SyncPeer(Remote):
         return reply.hashes
 
     def page(self, start: int, end: int, limit: int, wanted: bytes, **options: Any) -> DigestsReply:
-        """Returns the first rows with start <= position < end. The `options` are further fields of `GetDigests`."""
+        """Asks the peer for its first `limit` keys with start <= position < end, and returns the reply, which has their
+        checksums. `wanted` has a 1 for each slot to list, or is empty for all. The `options` are further fields of
+        `GetDigests`.
+        """
         slots = pack_slots(wanted, *slots_of_range(start, end)) if wanted else b""
         answer = self.ask(messages.GetDigests, DigestsReply, start, end, limit, slots, **options)
         self._tally.hash_bytes += self.asked_bytes
@@ -76,7 +83,9 @@ class SyncPeer(Remote):
         return reply
 
     def write(self, chunk: bytes) -> list[tuple[int, int]]:
-        """Has the peer merge records. Returns the position and the code of each one that it refuses."""
+        """Sends the peer an encoded chunk of records to merge, and waits for its answer. Returns the index in the chunk and
+        the code of refusal for each record that the peer refuses.
+        """
         return self.ask(messages.Write, WriteReply, self.shared.clock.last, chunk)().refused
 
 

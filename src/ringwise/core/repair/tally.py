@@ -26,5 +26,5 @@ class RepairTally:
 
     @property
     def exchanged(self) -> int:
-        """Keys that differed twice."""
+        """Returns how many keys anti-entropy has repaired, on this node or on its peers."""
         return self.received + self.sent
