@@ -25,12 +25,14 @@ from ringwise.core.repair.ranges import Range, ranges_of_slots
 
 PAGE_KEYS = 200  # a fraction of a millisecond here and at the owners
 RETRY_MS = 500.0
-HINTS_MS = 100.0  # between two looks whether the hints are ready
+HINTS_MS = 100.0  # The search checks so often whether the hints are ready.
 TRIES_MAX = 20  # for a page that the disk does not give back; after that, its slots are searched one by one
 
 
 class CopySearch(NodeProtocol):
-    """One search after another. A subclass says when one begins, and what becomes of each copy."""
+    """Goes through this node's records in some slots, and asks the owners whether they have the same records. A subclass says
+    when a search begins, and what becomes of each copy.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -39,7 +41,7 @@ class CopySearch(NodeProtocol):
     # -- for subclasses
 
     def _plan(self) -> float:
-        """Begins or cancels a search (core/jobs/registry.py)."""
+        """Begins or cancels a search, and returns the time at which it has to be called again (core/jobs/registry.py)."""
         raise NotImplementedError
 
     def _wait_for_turn(self) -> None:
@@ -47,33 +49,37 @@ class CopySearch(NodeProtocol):
         raise NotImplementedError
 
     def _is_left(self, row_key: bytes) -> bool:
-        """Whether the owners have to be asked about this copy."""
+        """Returns whether the owners still have to be asked about this node's copy of the row."""
         raise NotImplementedError
 
     def _owners(self, replicas: Replicas) -> Iterable[NodeId]:
-        """The owners to ask; none if one that is needed is down."""
+        """Returns the owners to ask about the slots of `replicas`. The result is empty if an owner that is needed is down."""
         raise NotImplementedError
 
     def _is_same(self, owner: NodeId, row_key: bytes) -> None:
-        """An owner has the same record."""
+        """Handles the answer that this owner has the same record of the row as this node."""
         raise NotImplementedError
 
     def _differs(self, row_key: bytes, theirs: bytes) -> None:
-        """An owner has another record, or none."""
+        """Handles the answer that an owner has another record of the row than this node. `theirs` is that record, or b"" if
+        the owner has none.
+        """
         raise NotImplementedError
 
     def _unreadable(self) -> bool:
-        """The disk does not give a slot back. Returns whether to go on without it."""
+        """Reports that the disk cannot read a slot, and returns whether the search should go on without that slot."""
         raise NotImplementedError
 
     def _end_page(self) -> None:
-        """No copy of the present page is left."""
+        """Lets a subclass forget what it knows of the present page of keys, after all its copies are dealt with."""
         return
 
     # -- the search
 
     def _search(self, wanted: bytes) -> None:
-        """Returns when no copy is left in the slots for which `wanted` has a 1."""
+        """Goes through the slots for which `wanted` has a 1, page by page, and asks the owners about this node's copies. It
+        repeats each page until `_is_left` is false for all its rows, and returns after the last page.
+        """
         self._wait_for_turn()
         self._wait_for_writes()
         pauses = Pauses()
@@ -93,13 +99,20 @@ class CopySearch(NodeProtocol):
                 self._wait_for_turn()
 
     def _wait_for_writes(self) -> None:
-        """Waits for the requests that are under way. An owner that misses such a write gets it from the copy here (R4)."""
+        """Waits until the requests that this node has sent to peers so far have ended. An owner that misses such a write gets
+        it from this node's copy (R4).
+        """
         last_request = self._peers.last_id
         while self._peers.has_pending(last_request):
             self._job.pause()
 
     def _next_page(self, keys: Range, failures: Iterator[int]) -> tuple[list[tuple[bytes, bytes]], int]:
-        """Returns row keys with their digests, and the position behind them. `failures` counts those of the whole search."""
+        """Lists the next page of this node's rows in a range. Returns their row keys with their checksums, and the position
+        behind the page.
+
+        It retries while the disk cannot read the page. `failures` counts such failures over the whole search. After
+        `TRIES_MAX`, it tries a single slot, which `_unreadable` may let it skip.
+        """
         (start, end, wanted) = keys
         is_one_slot = False
         while True:
@@ -115,7 +128,11 @@ class CopySearch(NodeProtocol):
                 self._job.sleep(RETRY_MS)
 
     def _ask_owners(self, digests: dict[bytes, bytes]) -> bool:
-        """Asks all owners at once. Returns whether there are some, and each has answered for all its keys."""
+        """Asks the owners, all at once, whether they have records with these checksums, which are given by row key. Each
+        answer goes to `_is_same` or `_differs`.
+
+        Returns whether any owner was asked, and every asked owner has answered for all its keys.
+        """
         by_owner: dict[tuple[NodeId, bytes], list[bytes]] = {}  # and by bucket: a frame has rows of one
         for row_key in digests:
             for owner in self._owners(self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]]):
@@ -139,7 +156,9 @@ class CopySearch(NodeProtocol):
             raise PeerDown
 
     def _take_answer(self, owner: NodeId, row_keys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
-        """Returns whether the owner has refused no key."""
+        """Passes an owner's answer about each row key to `_is_same` or `_differs`, and returns whether the owner has refused
+        no key. `parts` has only the differing records, by their index in `row_keys`, and None for a refusal.
+        """
         same = dict(enumerate(row_keys))
         is_complete = True
         for at, theirs in chain.from_iterable(part.items() for part in parts):

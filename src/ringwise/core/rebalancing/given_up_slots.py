@@ -30,14 +30,18 @@ from ringwise.core.sink import Sink, Then
 
 
 class GivenUpSlots(CopySearch):
-    """Searches the slots that this node gives up, or that it has in common with removed owners."""
+    """Makes sure that the other owners have all of this node's records in the slots that it gives up because N becomes
+    smaller, or that it has in common with removed owners.
+    """
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, settle: Callable[[bytes, Sink], None]) -> None:
-        """`settle` lets a majority accept the newest state of a linearizable key."""
+        """Sets up the search. `settle` gets the row key of a linearizable key, and has a majority of the owners accept its
+        newest state.
+        """
         super().__init__(shared)
         self._hints = hints
         self._settle = settle
-        self._topology_epoch = 0  # that the search is for
+        self._topology_epoch = 0  # The search is for the topology of this epoch.
         self._present: tuple[int, list[Replicas]] = 0, []  # with the epoch of their topology
         # Row keys of the present page:
         self._had_by: dict[bytes, set[NodeId]] = {}  # the owners that have the record
@@ -46,7 +50,9 @@ class GivenUpSlots(CopySearch):
 
     @property
     def present(self) -> list[Replicas]:
-        """The nodes that store these slots."""
+        """Returns the sets of replicas whose slots this node is giving up at present, or has in common with removed owners.
+        The list is empty if there is nothing to hand over.
+        """
         if self._present[0] != self._topology.epoch:
             self._present = self._topology.epoch, self._find_present()
         return self._present[1]
@@ -59,7 +65,9 @@ class GivenUpSlots(CopySearch):
         return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.leaving == me]
 
     def _plan(self) -> float:
-        """Begins a search when this node gives up other slots than before."""
+        """Begins a search when this node gives up other slots than before, and cancels it when there are none. Returns
+        infinity, because only a change of the topology needs another call.
+        """
         topology = self._topology
         given_up = self.present
         if not given_up:
@@ -91,7 +99,7 @@ class GivenUpSlots(CopySearch):
         return row_key not in self._brought or bool(self._hints.hints_of(row_key))
 
     def _others(self, replicas: Replicas) -> list[NodeId]:
-        """The owners that need the records of this node."""
+        """Returns the owners among `replicas` that need this node's records: all but this node and the removed ones."""
         return [owner for owner in replicas.owners if owner != self._peers.me and owner not in replicas.removed]
 
     def _owners(self, replicas: Replicas) -> list[NodeId]:
@@ -121,15 +129,16 @@ class GivenUpSlots(CopySearch):
                 slot, row_key, partial(self._has_loaded, self._job.purpose, row_key, theirs), lambda _: None
             )
         elif needs_conversion(own) or needs_conversion(theirs):  # a merge may refuse such a state
-            self._settle(
-                row_key, Then(partial(self._has_settled, self._job.purpose, row_key))
-            )  # if it fails, the search asks again
+            # If this fails, the search asks again.
+            self._settle(row_key, Then(partial(self._has_settled, self._job.purpose, row_key)))
         else:
             self._hints.offer(row_key)
             self._brought.add(row_key)
 
     def _has_loaded(self, search: object, row_key: bytes, theirs: bytes) -> None:
-        """At once, because a small cache would have lost the record before the search asks again."""
+        """Handles a differing record as soon as this node's copy is loaded from disk, if `search` is still the present
+        search. A small cache would lose the copy before the search asks again.
+        """
         if search == self._job.purpose and row_key[:BUCKET_BYTES] in self._live:
             self._differs(row_key, theirs)
 

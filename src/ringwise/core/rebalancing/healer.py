@@ -28,10 +28,15 @@ RECENT_MS = 4_000.0  # A report, or the request of an empty node, counts for so 
 
 
 class Healer(NodeProtocol):
-    """`audit` logs a step before it is proposed, and may raise Overloaded."""
+    """Watches the members that are down, and proposes to remove or replace them without an operator (T10).
+
+    `audit` logs each change before it is proposed, and may raise Overloaded.
+    """
 
     def __init__(self, shared: SharedState, paxos: Paxos, space: Callable[[], tuple[int, int, int]]) -> None:
-        """`space` returns the free, reserved and stored bytes of the disk (S12)."""
+        """Starts the timer that watches the members. `space` returns the free, reserved and stored bytes of this node's disk
+        (S12).
+        """
         super().__init__(shared)
         self.audit: Callable[..., None] = lambda _event, **_: None
         self._paxos = paxos
@@ -47,13 +52,17 @@ class Healer(NodeProtocol):
         self._timers.add(self._go_on)
 
     def note_applicant(self, applicant: Member) -> None:
-        """An empty node has asked to join."""
+        """Remembers that an empty node has asked to join, if it asks for the place of an existing member. Healing may then
+        let it replace that member.
+        """
         document = self._topology.document
         if document is not None and (member := claimed_by(document, applicant)) is not None:
             self._applicants[member.id] = applicant, self._now.now_ms
 
     def can_refill(self) -> bool:
-        """Returns whether the members to which this node has no link may set their data aside, if these are outdated."""
+        """Returns whether the members to which this node has no link may set outdated data aside, and be filled anew. They
+        may if healing is on, and the other members have all that they have acknowledged.
+        """
         document = self._topology.document
         if document is None or not document.heal_after_s:
             return False
@@ -92,7 +101,9 @@ class Healer(NodeProtocol):
         return self._counted_ms + INTERVAL_MS
 
     def _propose_delay(self, delay_s: int) -> None:
-        """The options of this node name a delay, which it gives the cluster once after its start."""
+        """Proposes to the cluster the delay of healing that this node's `--heal-after` option names; 0 turns healing off.
+        Does nothing while another proposal is under way, or no majority is up.
+        """
         if not self._is_busy and self._is_majority_up():
             self._propose(
                 partial(set_delay, delay_s=delay_s), f"heal {delay_s}s" if delay_s else "heal off", "--heal-after"
@@ -143,7 +154,9 @@ class Healer(NodeProtocol):
             self._propose(change, f"{step.command} {names_of(step.members)}", "healing")
 
     def _propose(self, change: Change, command: str, reason: str) -> None:
-        """As a command of an operator, the change is refused while its line finds no room in the audit log."""
+        """Writes a line to the audit log, and proposes the change of the topology. As with an operator's command, nothing is
+        proposed if the audit log has no room for the line.
+        """
 
         def decided(result: Document | ProposalFailed) -> None:
             self._is_busy = False
@@ -155,7 +168,9 @@ class Healer(NodeProtocol):
             self._paxos.propose(change, decided, self._now.now_ms)
 
     def _log(self, event: str, **fields: str) -> bool:
-        """Returns False if the log has dropped the line, which it counts."""
+        """Writes an event to the audit log, and returns True. Returns False if the log is overloaded and has dropped the
+        line, which the log itself counts.
+        """
         try:
             self.audit(event, **fields)
         except Overloaded:
@@ -184,7 +199,9 @@ class Healer(NodeProtocol):
 
 
 def _time_text(wait_ms: float) -> str:
-    """Each change of a condition is logged, so the text changes seldom."""
+    """Returns a rough phrase for a remaining wait, such as "within 5 minutes". It is rounded up to minutes or hours, because
+    each change of a condition's text is logged.
+    """
     minutes = ceil(wait_ms / 60_000)
     if minutes > 120:
         return f"within {ceil(minutes / 60)} hours"

@@ -39,7 +39,9 @@ class Remedy(NamedTuple):
 
 
 def set_delay(document: Document, delay_s: int) -> Document | None:
-    """Turns healing on with this delay, or off with 0."""
+    """Returns the next topology document, in which healing is on with this delay, or off if the delay is 0. Returns None if
+    nothing would change. Raises ChangeRefused for a delay that is out of range.
+    """
     if document.heal_after_s == delay_s:
         return None
     if not 0 <= delay_s <= DELAY_S_MAX:
@@ -48,7 +50,9 @@ def set_delay(document: Document, delay_s: int) -> Document | None:
 
 
 def claimed_by(document: Document, applicant: Member) -> Member | None:
-    """Returns the member whose place an empty node asks for: the one with its name, or if it has none, with its address."""
+    """Returns the member whose place an empty node asks for, or None. That is the member of the same data centre with the
+    applicant's name, or with its address if the applicant has no name.
+    """
     for member in document.members:
         is_meant = member.name == applicant.name if applicant.name else member.address == applicant.address
         if is_meant and member.id != applicant.id and member.dc == applicant.dc:
@@ -57,9 +61,11 @@ def claimed_by(document: Document, applicant: Member) -> Member | None:
 
 
 def may_return(document: Document, former: Former, address: tuple[str, int]) -> bool:
-    """Returns whether a former member at this address begins again on an empty directory.
+    """Returns whether a former member that turns up at this address may begin again on an empty directory. It may if healing
+    is on, and has given that member up.
 
-    One that an operator has removed stays out. So does one that was replaced, unless its disk has come back to its successor.
+    A member that an operator has removed stays out. So does one that was replaced, unless its successor has this name and
+    address, which means that the old disk was put back.
     """
     is_put_back = any((each.name, each.address) == (former.name, address) for each in document.members)
     return bool(document.heal_after_s) and (former.how == GIVEN_UP or (former.how == REPLACED and is_put_back))
@@ -71,7 +77,9 @@ def is_upgrading(topology: Topology) -> bool:
 
 
 def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
-    """Returns whether healing is on, and the other members have all that these have acknowledged."""
+    """Returns whether the `absent` members could be filled anew without losing a write. That needs healing to be on, all
+    members without data to be on one machine, and the others to have all that these have acknowledged.
+    """
     without_data = _without_data(document, absent)
     if not document.heal_after_s or len(set(map(machine_of, without_data))) != 1:
         return False
@@ -79,9 +87,11 @@ def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
 
 
 def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]) -> Remedy:
-    """Returns the step for these members that are down. Raises ChangeRefused with the reason why there is none.
+    """Returns what healing should do about the `absent` members, and how long it still has to wait: replace those whose place
+    an empty node asks for, or else remove them all.
 
-    `reports` has the recent ones of the other members.
+    Raises ChangeRefused, with the reason, if neither is safe. `reports` has the recent reports of the live members about who
+    is down.
     """
     down = [member for member in document.members if member.id in absent]
     without_data = _without_data(document, absent)
@@ -113,7 +123,9 @@ def _without_data(document: Document, absent: Collection[NodeId]) -> list[Member
 
 
 def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -> None:
-    """Two machines could be a side of a partition that still acknowledges writes."""
+    """Raises ChangeRefused unless the members that are down, and all others without their data, are on a single machine. Two
+    machines could be a side of a partition that still acknowledges writes.
+    """
     if (count := len(set(map(machine_of, down)))) > 1:
         raise ChangeRefused(f"they are on {count} machines, which may only be cut off, and may still take writes")
     if earlier := [each for each in without_data if machine_of(each) != machine_of(down[0])]:
@@ -138,7 +150,9 @@ def _is_quorum(document: Document, without_data: Sequence[Member]) -> bool:
 def _agreeing_reports(
     document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]
 ) -> dict[NodeId, Absence]:
-    """Returns the reports of all other members. Each must have this document, and miss the same members."""
+    """Returns the report of each member that is neither absent nor removed. Raises ChangeRefused unless each of them has
+    reported the same absent members, under this document's epoch.
+    """
     others = [member for member in document.members if member.id not in document.former_ids.union(absent)]
     agreeing = {
         node: report
@@ -151,7 +165,9 @@ def _agreeing_reports(
 
 
 def _check_heirs(document: Document, down: Sequence[Member], reports: Mapping[NodeId, Absence]) -> None:
-    """The others must hold all copies, on as many machines and racks as before, and above the reserve of their disks."""
+    """Raises ChangeRefused unless the remaining members can take over the copies of those that are down. They need enough
+    machines and racks to keep the copies apart, and room on their disks above the reserve.
+    """
     lost = machine_of(down[0])
     copies = max(1, *(copies_in(rules.n, lost.dc) for rules in document.buckets))
     left = [each for each in document.members if each.dc == lost.dc and each.weight and each.id in reports]

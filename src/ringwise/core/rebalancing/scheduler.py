@@ -51,7 +51,7 @@ from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.repair.bootstrap import Bootstrap
 
-PAUSE_MS = 100.0  # between two looks at a change of the members
+PAUSE_MS = 100.0  # While the members change, the node checks so often for its next step.
 # A member that was declared lost may have been started by mistake; after this time, it is taken to stay.
 BACK_MS = 60_000.0
 # The steps of a new owner. Each changes only slots that move to this node, so those of several nodes do not depend on each other.
@@ -61,7 +61,9 @@ Step: TypeAlias = Callable[[Document, NodeId], Document | None]
 
 
 class _Part(NamedTuple):
-    """What a document has for this node to do. A large cluster has thousands of routes, so it is looked up once."""
+    """Has what a topology document asks this node to do. A large cluster has thousands of routes, so this is looked up once
+    for each document.
+    """
 
     epoch: int
     taken_over: list[Replicas]  # it answers reads, and the earlier owner still gets the writes
@@ -71,7 +73,7 @@ class _Part(NamedTuple):
 
 
 class Rebalancing(NodeProtocol):
-    """Proposes the next steps of the moves in which this node has a part."""
+    """Proposes the next steps of the slot moves in which this node takes part. Each step is a change of the topology document."""
 
     def __init__(
         self,
@@ -81,7 +83,9 @@ class Rebalancing(NodeProtocol):
         given_up: GivenUpSlots,
         when_quiescent: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`when_quiescent` calls back when this node has nothing left that others may lack (core/tombstones/quiescence.py)."""
+        """Starts the timer that looks for the next step. `when_quiescent` calls back when this node has nothing left that
+        others may lack (core/tombstones/quiescence.py).
+        """
         super().__init__(shared)
         self._paxos = paxos
         self._bootstrap = bootstrap
@@ -150,7 +154,9 @@ class Rebalancing(NodeProtocol):
         return None
 
     def _tell(self, document: Document, step: Step) -> None:
-        """A node that misses it leaves the step to a later document."""
+        """Tells the other new owners this node's next step, once, if it is one of the `JOINT_STEPS`. Whoever proposes first
+        can then include it. A node that misses the message leaves the step to a later document.
+        """
         move = NextMove(document.epoch, step.__name__)
         is_new = self._next_moves.get(self._peers.me) != move
         if is_new and move.step in JOINT_STEPS:
@@ -159,7 +165,9 @@ class Rebalancing(NodeProtocol):
                 self._peers.post_over_any_link(node, move)
 
     def _yields_ms(self, document: Document) -> float:
-        """Of the nodes that have told a step, each waits a while for those with smaller ids."""
+        """Returns how long this node delays its proposal in favour of others. The delay grows with each node of a smaller id
+        that has announced a step for the same document.
+        """
         me = self._peers.me
         earlier = sum(node < me and move.epoch == document.epoch for node, move in self._next_moves.items())
         return 2 * self._config.step_pause_ms * self._now.slowness * earlier
@@ -173,10 +181,11 @@ class Rebalancing(NodeProtocol):
         return self._part
 
     def _is_disputed(self, late_write: bytes) -> bool:
-        """R7: whether one donor had a tentative state of the key, and another one an ordinary write that this state lacks.
+        """Returns whether a late write keeps this node from finishing the copy of its slot (R7). That is so if one donor may
+        have had a tentative state of the key, and another donor an ordinary write that this state lacks.
 
-        The copy would count as a vote that the earlier owner may never have given. So the handover of the write comes first,
-        in which the other owners decide, if enough are left.
+        The copy would count as a vote that the earlier owner may never have given. So the write is handed over first, and the
+        other owners decide, if enough of them are left.
         """
         row_key = written_row(late_write)
         slot = slot_of_row(row_key)
@@ -187,7 +196,9 @@ class Rebalancing(NodeProtocol):
         return record is None or conversion.is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
-        """Whether this node is declared lost, and has been among the others for a while."""
+        """Returns whether this node is declared lost, although it has been in touch with a majority for `BACK_MS`. It should
+        then keep its place. Each call also starts or resets that clock.
+        """
         if self._peers.me not in document.lost or sum(map(self._peers.is_up, document.voters)) < document.majority():
             self._back_ms = None
         elif self._back_ms is None:
@@ -203,18 +214,24 @@ class Rebalancing(NodeProtocol):
             self._conditions.clear("removal_waits")
 
     def _can_plan(self, document: Document) -> bool:
-        """An empty node may come in the place of a lost one, and would not copy slots that move meanwhile."""
+        """Returns whether slot moves may be planned now, which they may not while a member that is declared lost is down. An
+        empty node may come in its place, and would not copy slots that move meanwhile.
+        """
         return all(map(self._peers.is_up, document.lost))
 
     def _depart(self, since: int) -> None:
-        """All owners have what this node had for them."""
+        """Proposes that this node leaves the cluster, now that all owners have what it had for them. Does nothing if the
+        owners have changed after the epoch `since`, or another proposal is under way.
+        """
         self._leaves_since = 0  # if the proposal fails, the timer begins again
         document = self._topology.document
         if since == self._topology.changed_max and document is not None and not self._busy:
             self._propose(document, depart)
 
     def _propose(self, document: Document, step: Step) -> None:
-        """Proposes the document that follows this one. To make it takes up to a second, so a worker does that."""
+        """Proposes the topology document that results from this step, together with the steps that other new owners have
+        announced. A worker makes the document, because that takes up to a second.
+        """
         self._busy = True
         told = self._next_moves.items() if step.__name__ in JOINT_STEPS else ()
         steps: dict[NodeId, Step] = {
@@ -239,11 +256,11 @@ class Rebalancing(NodeProtocol):
         self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
-        """Whether so many earlier owners know the present document that no majority of them follows an older one.
+        """Returns whether so many earlier owners of these slots know the present topology that no majority of them can follow
+        an older one. If not, it asks those that are behind.
 
-        `by_majority`: a majority has to know it. Then this is also true if there was one owner less before.
-
-        This has to hold for all owners together, and for those in this node's data centre (T7).
+        With `by_majority`, a majority has to know it, which also suffices if there was one owner less before. The condition
+        has to hold for all owners together, and for those in this node's data centre (T7).
         """
         local = self._topology.part(replicas, self._topology.datacenter)
         return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)
@@ -264,9 +281,9 @@ class Rebalancing(NodeProtocol):
 
 
 def _after_steps(document: Document, steps: Mapping[NodeId, Step]) -> Document | None:
-    """One document with the steps of all these nodes; None if they change nothing.
+    """Returns the one topology document that results from the steps of all these nodes, or None if they change nothing.
 
-    A step makes a whole table, and after a removal nearly all members have one. So equal steps are made together.
+    Each step rebuilds a whole table, and after a removal nearly all members have a step. So equal steps are applied together.
     """
     following = None
     for step in dict.fromkeys(steps.values()):

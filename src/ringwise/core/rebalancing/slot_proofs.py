@@ -39,7 +39,12 @@ ASKED_SLOTS = 2048  # These take the owner about a millisecond.
 
 
 class SlotProofs(NodeProtocol):
-    """Has both sides: it notes and tells the roots of an owner, and asks for those of others."""
+    """Proves by Merkle roots that an owner has all the records of a slot that another node has left, so that this node may
+    drop the slot.
+
+    It has both sides. As an owner, a node notes its root of a slot at the moment when another node leaves it, the *handover
+    root*, and tells its roots. The node that has left asks for them.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -51,7 +56,9 @@ class SlotProofs(NodeProtocol):
     # -- an owner
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Notes the handover roots of the slots that other nodes have just left."""
+        """Notes this node's Merkle roots of the slots that other nodes have just left. It also forgets the noted roots of
+        slots that this node no longer stores, and those for nodes that are no longer members.
+        """
         if not change.moved:
             return
         topology = self._topology
@@ -82,7 +89,9 @@ class SlotProofs(NodeProtocol):
         self._leaving = dict(zip(compress(range(ALL_SLOTS), nodes), filter(None, nodes), strict=True))
 
     def answer(self, link: Link, question: GetRoots) -> None:
-        """Tells the roots of the slots that this node stores, and 0 for all others."""
+        """Sends a peer this node's present Merkle root and its handover root for each slot that the peer asks about. A root
+        is 0 if this node does not store the slot, or does not know that root.
+        """
         refusal = self._refuse_epoch(question.epoch)
         slots = [] if refusal else [slot % ALL_SLOTS for slot in question.slots[:ASKED_SLOTS]]
         self._store.fold(FOLDED_AT_ONCE)
@@ -95,7 +104,11 @@ class SlotProofs(NodeProtocol):
     # -- the node that has left
 
     def prove(self, job: Job, roots: dict[int, int], proved: dict[int, int]) -> None:
-        """Adds to `proved` the slots whose root an owner has, or had. No root is 0. Raises RemoteFailed."""
+        """Asks the live owners about the slots in `roots`, and copies into `proved` each entry whose Merkle root an owner has
+        now, or had at the handover. No root in `roots` may be 0.
+
+        Raises RemoteFailed if an owner refuses or does not answer; the proofs so far stay in `proved`.
+        """
         topology = self._topology
         by_owner: dict[NodeId, list[int]] = {}
         for slot in roots:
@@ -109,7 +122,9 @@ class SlotProofs(NodeProtocol):
                         proved[slot] = roots[slot]
 
     def _ask(self, job: Job, owner: NodeId, slots: list[int]) -> Iterable[tuple[int, int, int]]:
-        """Returns each slot with the owner's present root and its handover root."""
+        """Asks an owner about these slots, and returns each slot with the owner's present Merkle root and its handover root.
+        Raises RemoteFailed.
+        """
         with closing(Remote(job, owner, self._timeout_ms, partial(self._check_up, owner))) as remote:
             reply = remote.ask(GetRoots, RootsReply, slots)()
         if reply.refused:

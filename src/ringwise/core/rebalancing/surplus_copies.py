@@ -59,33 +59,38 @@ PROMISES_MAX = 2_000  # To find the slots of more hints and late writes would ho
 class _Proofs:
     """Has the result of the questions to the owners."""
 
-    epoch: (
-        int  # This was the last change of the owners before the first question. The node did not store the slots then.
-    )
+    # This was the last change of the owners before the first question. The node did not store the slots then.
+    epoch: int
     roots: dict[int, int] = field(default_factory=dict)  # These slots are proved, and not dropped yet.
     is_new_actor: bool = False  # The node has become one since it has read these roots.
 
 
 class SurplusCopies(CopySearch):
-    """Looks for surplus copies after each change of the owners."""
+    """Deletes this node's copies of slots that it no longer stores, once an owner has them. It looks for such copies after
+    each change of the owners.
+    """
 
     def __init__(
         self, shared: SharedState, hints: HintedHandoff, proofs: SlotProofs, voted_slots: Callable[[], list[int] | None]
     ) -> None:
-        """`voted_slots` returns the slots in which this node has votes on steps (R12), or None if it does not know them yet."""
+        """Sets up the search. `voted_slots` returns the slots in which this node has votes on steps (R12), or None if it does
+        not know them yet.
+        """
         super().__init__(shared)
         self._hints = hints
         self._proofs = proofs
         self._voted_slots = voted_slots
         self.dropped_slots = 0
         self._searched = -1  # up to which change of the owners all slots were searched
-        self._noticed = -1  # the last one, for which a search begins at this time:
+        self._noticed = -1  # the last change of the owners that was noticed; its search begins at `_begin_ms`
         self._begin_ms = 0.0
-        self._has_found = False  # a surplus copy, in the present search
+        self._has_found = False  # The present search has found a surplus copy.
 
     @property
     def is_quiescent(self) -> bool:
-        """No copy is left that the owners may not have (V8)."""
+        """Returns whether the search for surplus copies has finished since the last change of the owners, so that no copy is
+        left that the owners may lack (V8).
+        """
         return self._searched == self._topology.changed_max
 
     def _plan(self) -> float:
@@ -116,7 +121,9 @@ class SurplusCopies(CopySearch):
     # -- whole slots
 
     def _drop_slots(self, wanted: bytes) -> None:
-        """Drops the slots for which there is a proof. It gives up those that have waited for too long."""
+        """Drops those of the `wanted` slots as a whole for which an owner proves that it has all records. A slot that still
+        has to wait after `POSTPONE_MS` without any drop is left to the search key by key.
+        """
         self._wait_for_turn()
         self._wait_for_writes()
         tree = self._store.tree
@@ -134,7 +141,9 @@ class SurplusCopies(CopySearch):
                 self._job.sleep(RETRY_MS)
 
     def _drop_some(self, slots: list[int]) -> list[int]:
-        """Asks for proofs, and drops what it may. Returns the slots that are worth another try."""
+        """Asks the owners for proofs that they have all records of these slots, and drops the proved slots that nothing holds
+        back. Returns the slots that are worth another try: those that had to wait, or got no answer.
+        """
         tree = self._store.tree
         free = self._free_among(slots)
         roots = {slot: tree.roots[slot] for slot in free if tree.roots[slot]}
@@ -155,7 +164,11 @@ class SurplusCopies(CopySearch):
         return [slot for slot in slots if slot not in settled or slot in proofs.roots]
 
     def _approve(self, proofs: _Proofs, slots: Sequence[int]) -> list[int]:
-        """Returns the slots whose proofs still hold. The store drops them in this very step, and its tree has all writes."""
+        """Returns those of the slots whose proofs still hold, and counts them as dropped. Before the first drop, it makes
+        this node a new actor (V2).
+
+        The store calls this when its tree has all writes, and drops the slots before anything else can run.
+        """
         roots = self._store.tree.roots
         changed = self._topology.changed
         is_unmoved = self._topology.changed_max <= proofs.epoch
@@ -173,7 +186,9 @@ class SurplusCopies(CopySearch):
         return approved
 
     def _free_among(self, slots: Sequence[int]) -> list[int]:
-        """Returns the slots whose roots are known, and whose drop nothing postpones."""
+        """Returns those of the slots that could be dropped now: their Merkle trees are complete, and no hint, vote, late
+        write or backup still needs their records.
+        """
         hints = self._hints
         late = self._shared.late_writes.keys
         voted = self._voted_slots()

@@ -51,7 +51,7 @@ Callback = Callable[[bytes | None], None]  # gets the merged state, or None if t
 
 @dataclass(eq=False)
 class MissingChanges:
-    """The changes that a state of a key lacks, and those who wait for them."""
+    """Describes one request for the changes that a state of a key lacks, and has the callbacks that wait for the result."""
 
     slot: int
     row_key: bytes
@@ -68,7 +68,9 @@ class MissingChanges:
             (self.impatient if peer_waits else self.patient).append(then)
 
     def note_slow(self) -> None:
-        """Gives up for the peers that wait, because the changes take too long for them."""
+        """Notes that fetching the changes will take long. Each callback for which a peer waits gets None at once, so that the
+        peer gets its answer in time.
+        """
         self.is_slow = True
         self._answer_impatient(None)
 
@@ -89,7 +91,9 @@ RunTransfer = Callable[[Transfer, bytes], Transferred]  # also gets the result o
 
 
 class CatchUp(NodeProtocol):
-    """Asks for changes that this node lacks, and answers such questions of others."""
+    """Gets the changes of a large collection that this node lacks from another owner, and answers such questions of other
+    nodes.
+    """
 
     def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
         super().__init__(shared)
@@ -100,11 +104,15 @@ class CatchUp(NodeProtocol):
         self.serve = self._responder.serve
 
     def is_copying(self, row_key: bytes) -> bool:
-        """Returns whether this node lacks so much of a collection that a request should not wait for it."""
+        """Returns whether a transfer of this collection has been running or waiting for a quarter of a request timeout. This
+        node then lacks so much that a request should not wait for it.
+        """
         return self._transfers.has_since(row_key, self._now.now_ms - self._timeout_ms / 4)
 
     def is_backlogged(self, row_key: bytes, local: bytes) -> bool:
-        """Returns whether this node should leave further deltas of a collection to hints."""
+        """Returns whether this node should refuse further deltas of a collection, and leave them to hints. That is so while
+        it copies the collection, and its record `local` already has many changes that wait for the missing ones.
+        """
         if not (self._transfers.running and self.is_copying(row_key)):
             return False
         if isinstance(local, rows.IndexedCollection):
@@ -125,10 +133,11 @@ class CatchUp(NodeProtocol):
         peer_waits: bool = False,
         is_string: bool = False,
     ) -> None:
-        """Merges the peer's changes into this node's own record. `then` gets the merged state, or None if that has failed.
+        """Fetches the changes of a key that this node lacks from the peer, and merges them into this node's record. `then`
+        gets the merged state, or None if that has failed.
 
-        If the `peer_waits` for an answer, `then` gets None as soon as pages are needed. Else this node would count as late.
-        `is_string` says that the peer has a string, which it sends in one frame.
+        If the `peer_waits` for an answer, `then` gets None as soon as the changes do not fit into one frame, because this
+        node would otherwise count as late. `is_string` says that the peer has a string, which it sends in one frame.
         """
         local = self._store.find(slot, row_key)
         if local is None:
@@ -139,16 +148,22 @@ class CatchUp(NodeProtocol):
             self._share(peer, missing, partial(self._catch_up, peer, is_string), then, peer_waits)
 
     def fetch(self, peer: NodeId, slot: int, row_key: bytes, local: bytes, then: Callback) -> None:
-        """Works as `bring`, but for a reader: `local` is merged with the peer's changes, and is not stored."""
+        """Fetches the changes that the state `local` lacks from the peer, for a reader. `then` gets the merged state, or None
+        if that has failed. This node's own record stays as it is.
+        """
         missing = MissingChanges(slot, row_key, local, is_stored=False)
         self._share(peer, missing, partial(self._catch_up, peer, False), then)
 
     def join(self, slot: int, row_key: bytes, record: bytes, then: Callback) -> None:
-        """Works as `bring`, for a record that has come whole. Hints, repairs and reads that bring the same one share the work."""
+        """Merges a peer's whole record into this node's large collection, in the background and in bounded memory. `then`
+        gets the merged state, or None if that has failed. Calls with the same record share the work.
+        """
         self._rewrite(record[:CHECKSUM_BYTES], slot, row_key, lambda transfer, _: transfer.join_whole(record), then)
 
     def purge(self, slot: int, row_key: bytes, wall_ms: int, then: Callback) -> None:
-        """Drops the members that have ended by that time, or those of replaced types (purges.py)."""
+        """Rewrites a large collection without the members that have expired or were deleted by `wall_ms`, and without those
+        of replaced types (purges.py). `then` gets the new state, or None if that has failed.
+        """
         self._rewrite(b"", slot, row_key, lambda transfer, _: transfer.purge(wall_ms), then)
 
     def _rewrite(self, source: bytes, slot: int, row_key: bytes, run: RunTransfer, then: Callback) -> None:
@@ -156,7 +171,9 @@ class CatchUp(NodeProtocol):
         self._share(source, missing, partial(self._transfer, run), then)
 
     def _share(self, source: bytes, new: MissingChanges, work: Work, then: Callback, peer_waits: bool = False) -> None:
-        """Starts the work as a job, unless a job brings the same changes already. `source` is the peer, or names the work."""
+        """Starts `work` as a job, whose result goes to `then`. If a job already brings the same changes, `then` waits for
+        that job instead. `source` is the peer, or another name for the work.
+        """
         name = source, new.row_key, new.is_stored
         missing = self._under_way.setdefault(name, new)
         missing.add_waiter(then, peer_waits)
@@ -175,7 +192,11 @@ class CatchUp(NodeProtocol):
     # -- the work of a job
 
     def _catch_up(self, peer: NodeId, is_string: bool, job: Job, missing: MissingChanges) -> bytes | None:
-        """Gets the changes in the cheapest way that works: in one frame, as a supplement, or by a mirror."""
+        """Gets the missing changes from the peer, and returns the merged state, or None if that has failed.
+
+        It takes the cheapest way that works: a delta in one frame, a supplement that comes in pages, or a mirror of the
+        peer's collection, which is made range by range.
+        """
         local = missing.local
         fetcher = Fetcher(job, peer, missing.slot, missing.row_key)
         if is_string or isinstance(local, rows.IndexedCollection) or is_paged(local):
@@ -195,7 +216,11 @@ class CatchUp(NodeProtocol):
         return self._transfer(partial(self._mirror, fetcher, missing), job, missing)
 
     def _mirror(self, fetcher: Fetcher, missing: MissingChanges, transfer: Transfer, earlier: bytes) -> Transferred:
-        """Makes the mirror from the state that is most like the peer's."""
+        """Makes a copy of the peer's collection, the mirror, and returns it with its join with the local state. It starts
+        from the state here that is most like the peer's, so that few ranges have to be sent.
+
+        `earlier` is the result of the previous transfer of the key, or b"".
+        """
         like = (self._store.find(missing.slot, missing.row_key) if missing.is_stored else earlier) or missing.local
         like = self.staged.next_body(missing.row_key, like) or like
 
@@ -218,7 +243,9 @@ class CatchUp(NodeProtocol):
         return self._keep(missing, b"", joined) if missing.is_stored else joined
 
     def _merge(self, job: Job, missing: MissingChanges, record: bytes) -> bytes | None:
-        """Merges what the peer has sent with the state that this node asked with."""
+        """Merges the record that the peer has sent with the state that this node asked with, and stores the result unless it
+        is only for a reader. Returns the merged state, or None if the record is damaged or cannot be stored.
+        """
         local = missing.local
         if not record:
             return local
@@ -237,7 +264,8 @@ class CatchUp(NodeProtocol):
         return self._keep(missing, record, state) if missing.is_stored else state
 
     def _keep(self, missing: MissingChanges, record: bytes, state: bytes) -> bytes | None:
-        """Merges the state with this node's present record, which may be newer than the question, and logs the changes.
+        """Merges `state` into this node's present record, which may be newer than the question, and logs the changes. Returns
+        the stored record, or None if it cannot be stored or is no longer wanted.
 
         `record` is what the peer has sent. It is empty if a transfer has just made the state from the present record.
         """
@@ -258,7 +286,9 @@ class CatchUp(NodeProtocol):
         return self._shared.incoming.store(slot, row_key, local, state, merge, put)
 
     def _log_as_sent(self, sent: bytes, slot: int, row_key: bytes, local: bytes, merged: bytes) -> None:
-        """Stores a merged state, and logs only what the peer has sent."""
+        """Stores the state `merged` in place of `local`, but logs only the record that the peer has `sent`, which a replay
+        merges again. Does nothing if the merge has changed nothing.
+        """
         if merged != local:
             base = local[:CHECKSUM_BYTES]
             # The longer base tells a replay to merge the record with the state that has this checksum.
@@ -268,7 +298,9 @@ class CatchUp(NodeProtocol):
 
 
 def _merged_at_once(local: bytes, record: bytes) -> bytes | None:
-    """Returns None if a worker has to merge them, because that takes a look at every member, or waits for the disk (B4)."""
+    """Returns the merge of two records if that is quick enough for the event loop. Returns None if a worker has to merge
+    them, because the merge reads every member, or waits for the disk (B4).
+    """
     is_small = max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX
     if not (is_small or deltas.is_delta(record) or isinstance(record, LargeString)):
         return None

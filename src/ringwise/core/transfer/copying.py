@@ -35,9 +35,8 @@ from ringwise.core.peers.messages import AmendStaged, FindStaged, NodeId, StageC
 from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, NextChunk, StagedCopies
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait
-SOURCES_KEPT = (
-    BUILT_AT_ONCE  # of the latest copies, for their amendments. Each holds on to the pages of an earlier state
-)
+# The sources of so many of the latest copies are kept, for amendments. Each holds on to the pages of an earlier state.
+SOURCES_KEPT = BUILT_AT_ONCE
 SILENT_TIMEOUTS = KEPT_TIMEOUTS // 2  # an owner may have to wait for two flushes
 ATTEMPTS_MAX = 4  # of one step: plain SETs and repairs may change its keys although they are leased
 TOO_OFTEN = f"the keys have changed during {ATTEMPTS_MAX} copies, nothing was done; try again"
@@ -72,9 +71,11 @@ class _Attempt(NamedTuple):
 
 
 class Copying(NodeProtocol):
-    """The large copies that this node makes.
+    """Builds large collections for commands such as COPY, and sends them in chunks to the owners of the target key. The
+    owners keep the result, the *body*, staged until a step puts it in place.
 
-    Its jobs do not hold up quiescence (V8). A body has versions of a new actor, and only a step makes a record of it.
+    Its jobs do not hold up the collection of tombstones (V8). A body has versions of a new actor, and only a step makes a
+    record of it.
     """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
@@ -83,13 +84,15 @@ class Copying(NodeProtocol):
         self._owners = _Owners(shared, local)
         self._building = Semaphore(BUILT_AT_ONCE, partial(self._timers.after, 0))
         self._attempts: dict[int, _Attempt] = {}  # by the identity of their command
-        self._earlier: dict[int, _Earlier] = {}  # the same, the oldest first
+        self._earlier: dict[int, _Earlier] = {}  # by the identity of their command, the oldest first
         self._timer = self._timers.add(self._forget_attempts)
 
     def stage(
         self, bucket: Bucket, key: bytes, content: Content, level: Level, then: Callable[[Outcome], None]
     ) -> None:
-        """Calls `then` when enough owners of the key have the body."""
+        """Builds a large copy of `content`, and stages it at the owners of the key. `then` gets a `Staged` when enough owners
+        have it, or a Failure, or None if too few owners are up to begin.
+        """
         self._start(bucket, key, content, level, None, then)
 
     def _start(
@@ -114,7 +117,12 @@ class Copying(NodeProtocol):
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
     ) -> Outcome | Unstaged:
-        """Returns Unstaged, unless an earlier run of this very command has seen equal sources."""
+        """Returns the outcome of staging a copy for a step, if an earlier run of this very command has staged it from equal
+        `sources`.
+
+        Otherwise returns an `Unstaged`, with which the caller stages the copy before it runs the command again. Returns Busy
+        if the sources have changed during `ATTEMPTS_MAX` copies.
+        """
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
             return last.outcome if last.sources == sources else Busy(TOO_OFTEN)
@@ -140,7 +148,9 @@ class Copying(NodeProtocol):
             del self._earlier[next(iter(self._earlier))]
 
     def _forget_attempts(self) -> float:
-        """Forgets the attempts whose bodies the owners have given up."""
+        """Forgets the attempts to stage a copy that are so old that the owners have dropped their bodies. Returns the time at
+        which the next one expires.
+        """
         kept_ms = KEPT_TIMEOUTS * self._timeout_ms
         since_ms = self._now.now_ms - kept_ms
         self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
@@ -148,7 +158,9 @@ class Copying(NodeProtocol):
         return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
 
     def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
-        """Calls `then` with True if all owners have said that they have neither the state of a stub nor its body."""
+        """Asks all owners whether they still have the large copy for which `stub` stands, either staged or in their record.
+        Calls `then` with True only if every owner answers that it has not.
+        """
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
         question = FindStaged(self._peers.next_id(), topology.epoch, slot, row_key, stub)
@@ -156,7 +168,9 @@ class Copying(NodeProtocol):
 
 
 class _Owners(NodeProtocol):
-    """Asks the owners of a target, this node among them. A slow answer does not make an owner count as late (R6)."""
+    """Sends the messages of a large copy to the owners of its target, which may include this node. A slow answer does not
+    make an owner count as late (R6).
+    """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
         super().__init__(shared)
@@ -169,7 +183,9 @@ class _Owners(NodeProtocol):
         timeouts: float,
         then: Callable[[Answers], None],
     ) -> None:
-        """Calls `then` with the answer of each owner. One that is gone, or silent for so many `timeouts`, counts as NOT_READY."""
+        """Sends a message to these owners, and calls `then` with the answer of each: 0, or a code of refusal. An owner that
+        is down, or silent for `timeouts` request timeouts, counts as NOT_READY.
+        """
         end_ms = self._now.now_ms + timeouts * self._timeout_ms
         self._shared.jobs.start(lambda job: then(self._answers(job, owners, message, end_ms)), holds_records=never)
 
@@ -194,7 +210,7 @@ class _Owners(NodeProtocol):
 
 
 class _Copy(NodeProtocol):
-    """Makes one body, on the fiber of a job."""
+    """Builds one large copy, and stages it at the owners of its target, on the fiber of a job."""
 
     def __init__(
         self, shared: SharedState, job: Job, owners: _Owners, bucket: Bucket, key: bytes, level: Level
@@ -208,7 +224,9 @@ class _Copy(NodeProtocol):
         self._bytes_max = self._config.collection_limit(in_pages=True)
 
     def build(self, content: Content) -> Outcome:
-        """Makes it from nothing."""
+        """Builds the whole copy from `content`, and sends it to the owners chunk by chunk. Returns a `Staged` or a Failure,
+        or None if too few owners are up.
+        """
         actor = self._dots.single_use_actor()
         stamp = self._clock.issue()
         chunks = build(content, actor, stamp, self._bytes_max)
@@ -219,7 +237,9 @@ class _Copy(NodeProtocol):
         return Staged(actor, last.totals.count, stamp, {actor: last.totals.count})
 
     def amend(self, earlier: _Earlier, source: Source) -> Outcome:
-        """Makes it from an earlier one. Returns None if it has to be built instead, as when an owner lacks the earlier one."""
+        """Stages the copy by sending only the rows in which `source` differs from an earlier copy. Returns a `Staged` or a
+        Failure. Returns None if the copy has to be built whole instead, as when an owner lacks the earlier one.
+        """
         is_within_limit = size_of(source.record) <= self._bytes_max
         if not (self._topology.allows(Format.AMENDED_COPIES) and is_within_limit and can_amend(earlier.source, source)):
             return None
@@ -235,9 +255,11 @@ class _Copy(NodeProtocol):
         return self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
 
     def _send(self, chunks: _Chunks[P], message_of: Callable[[int, P], NextChunk]) -> P | Failure | None:
-        """Sends the owners one chunk after another, and returns the last one when enough of them have all.
+        """Sends the owners one chunk after another, while a worker builds the next, and returns the last chunk once enough
+        owners have all of them.
 
-        Returns None if too few are up, or if one lacks the body that is to be amended.
+        Returns a Failure if a chunk cannot be built, or too many owners drop out. Returns None if too few are up at the
+        start, or if one lacks the earlier copy that is to be amended.
         """
         replicas = self._topology.in_scope(self._topology.owner_set[self._slot], self._level.write_scope)
         need = replicas.needed(self._level.w)
@@ -263,7 +285,9 @@ class _Copy(NodeProtocol):
         return chunk
 
     def _build_chunk(self, chunks: _Chunks[P]) -> P | Failure:
-        """Has a worker build the next chunk. On the way, a sort may need some of its runs on the disk."""
+        """Has a worker build the next chunk, and returns it, or the Failure if that fails. If the builder sorts, the sorted
+        runs that it hands back are written to the disk on the way.
+        """
         try:
             built = self._compute(chunks, None)
             while isinstance(built, Tree):
@@ -281,7 +305,9 @@ class _Copy(NodeProtocol):
         return built
 
     def _spill(self, run: Tree) -> Tree:
-        """Returns an equal tree whose pages are on the disk. Raises WritesStopped."""
+        """Writes the pages of a sorted run to the disk, and returns an equal tree that refers to them. Raises WritesStopped
+        if they cannot be written.
+        """
         try:
             trees: list[Tree] = self._job.wait(partial(self._store.stage, self._slot, self._row_key, [run]))
         except Exception as error:

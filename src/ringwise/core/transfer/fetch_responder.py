@@ -37,7 +37,9 @@ class _Supplement:
 
 
 class FetchResponder(NodeProtocol):
-    """The answers that readers are fetching."""
+    """Answers the nodes that fetch missing changes of a large collection. It keeps each answer, a *supplement*, while its
+    pages are being fetched.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -48,11 +50,15 @@ class FetchResponder(NodeProtocol):
         self._timer = self._timers.add(self._drop_old)
 
     def goes_by_ranges(self, row_key: bytes, record: bytes) -> bool:
-        """If the record of either node says so."""
+        """Returns whether this record is so large that the nodes compare it range by range, rather than send a supplement.
+        They do so if that holds for the record of either node.
+        """
         return may_have_pages(row_key) and reconciliation.is_worth_ranges(record)
 
     def serve(self, link: Link, message: Fetch) -> None:
-        """Sends a page of the changes that the peer lacks."""
+        """Sends a peer one page of the changes that it lacks of a key. If a worker first has to make the answer, the peer
+        gets NOT_READY, and asks again.
+        """
         slot = message.slot
         row_key = message.row_key
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
@@ -93,14 +99,18 @@ class FetchResponder(NodeProtocol):
             self._reply(link, message, b"", messages.OVERLOADED)
 
     def _named_in(self, message: Fetch) -> bytes:
-        """The state that a comparison is about, if this node still has it."""
+        """Returns the earlier state of the key with which the peer's comparison of ranges began. Returns b"" if the question
+        belongs to no such comparison, or this node has dropped the state.
+        """
         if (about := reconciliation.ranges_in(message.asked)) is None:
             return b""
         key = message.row_key, about.state
         return self._compared[key][0] if key in self._compared else b""
 
     def _job_for(self, message: Fetch, local: bytes) -> Callable[[], bytes]:
-        """What makes the answer."""
+        """Returns the function with which a worker makes the answer to a question: a supplement, or an answer about ranges.
+        For ranges, it also keeps the compared state for the peer's next questions.
+        """
         about = reconciliation.ranges_in(message.asked)
         if about is None and not self.goes_by_ranges(message.row_key, local):
             assert isinstance(local, rows.IndexedCollection)
@@ -115,7 +125,9 @@ class FetchResponder(NodeProtocol):
         return partial(reconciliation.answer, state, about)
 
     def _make_room(self) -> bool:
-        """Returns whether one more supplement fits. If necessary, drops the oldest one that was sent completely."""
+        """Returns whether this node can keep one more answer. If necessary, it drops the least recently used one that was
+        sent completely.
+        """
         if len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
             return True
         sent = [(each.used_ms, key) for key, each in self._supplements.items() if each.is_sent]
@@ -137,7 +149,9 @@ class FetchResponder(NodeProtocol):
         self._peers.post(link, encode(FetchReply(message.id, len(record), page, refusal)))
 
     def _drop_old(self) -> float:
-        """Drops what is no longer asked for."""
+        """Drops the answers and the compared states that no peer has asked for lately. Returns the time at which the next one
+        expires.
+        """
         now_ms = self._now.now_ms
         for key in [key for key, each in self._supplements.items() if each.used_ms + SUPPLEMENT_MS < now_ms]:
             del self._supplements[key]

@@ -31,17 +31,20 @@ class Fetcher:
         self._row_key = row_key
 
     def read(self, digest: bytes) -> bytes | None:
-        """Returns what the peer sends in one frame: its changes or a stub. Returns None if it has the same record."""
+        """Tells the peer what this node has of the key, in `digest`, and returns what the peer sends in one frame: the
+        missing changes, or a stub if they are too large. Returns None if the peer has the same record.
+        """
         reply = self._ask(Read(*self._head(), False, [self._slot], [self._row_key], [digest]), ReadReply)
         if reply is None or reply.refused:
             raise RemoteFailed
         return reply.differing[0][1] if reply.differing else None
 
     def fetch(self, question: bytes, *, waits_for_room: bool = False, survives_loss: bool = False) -> bytes:
-        """Returns the peer's intact answer to a question, which comes page by page.
+        """Fetches the peer's answer to a question page by page, checks it, and returns it. It asks again while the peer is
+        still making the answer.
 
-        With `waits_for_room`, it also asks again if the peer is overloaded, or lacks the topology. With `survives_loss`, it asks
-        again if a page does not come.
+        With `waits_for_room`, it also asks again if the peer is overloaded, or lacks the topology. With `survives_loss`, it
+        asks again if a page does not come.
         """
         passing = [messages.NOT_READY, *([messages.OVERLOADED, messages.BEHIND] if waits_for_room else [])]
         for tries in range(TRIES_MAX):

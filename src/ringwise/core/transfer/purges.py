@@ -33,7 +33,9 @@ class _Purge:
 
 
 class Purges(NodeProtocol):
-    """The purges of this node. If one fails, the store or the collector asks again."""
+    """Runs this node's purges, which rewrite a large collection without its expired or replaced members. If one fails, the
+    store or the collector of tombstones asks again.
+    """
 
     def __init__(self, shared: SharedState, catch_up: CatchUp) -> None:
         super().__init__(shared)
@@ -45,7 +47,9 @@ class Purges(NodeProtocol):
             self._begin(slot, row_key)
 
     def drop_replaced_types(self, slot: int, row_key: bytes) -> None:
-        """Does nothing while an owner is down."""
+        """Begins a purge of this key, which drops a large collection that a value of another type has replaced. Does nothing
+        while an owner of the key is down.
+        """
         if all(owner == self._peers.me or self._peers.is_up(owner) for owner in self._writers(slot)):
             self._begin(slot, row_key)
 

@@ -27,8 +27,8 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AmendStaged, FindStaged, StageChunk, StagedReply, encode
 
-KEPT_TIMEOUTS = 60  # request timeouts without a chunk
-LOOK_MS = 50  # until a copy that was placed gives up its memory
+KEPT_TIMEOUTS = 60  # A copy is given up after so many request timeouts without a chunk.
+LOOK_MS = 50  # The node checks so often whether a copy was placed, and can give up its memory.
 LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with the head
 Reply = Callable[[int], None]  # gets 0, or the reason for a refusal
 NextChunk: TypeAlias = StageChunk | AmendStaged
@@ -51,13 +51,16 @@ class _Copy:
 
 
 class StagedCopies(NodeProtocol):
-    """Those for the keys of this node."""
+    """Receives the chunks of large copies whose target this node owns. It keeps each finished copy, the *body*, until a step
+    places it under its key, or it is given up.
+    """
 
     def __init__(
         self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
     ) -> None:
-        """`is_pending`: whether this node has accepted changes in a slot that are not settled (R12). `is_proposed`: whether
-        it may still store a change of a row key, as its leaseholder."""
+        """Begins without any copy. `is_pending` tells whether this node has accepted changes in a slot that are not settled
+        (R12). `is_proposed` tells whether it may still store a change of a row key, as its leaseholder.
+        """
         super().__init__(shared)
         self._is_pending = is_pending
         self._is_proposed = is_proposed
@@ -68,7 +71,11 @@ class StagedCopies(NodeProtocol):
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
 
     def answer(self, message: NextChunk | FindStaged, reply: Reply) -> None:
-        """The sender repeats a message that gets no answer."""
+        """Stages the next chunk of a copy, or looks for a staged copy, and calls `reply` with 0 or a code of refusal.
+
+        There is no reply if the message has a newer epoch than this node, or the same chunk is still being added. The sender
+        repeats a message that gets no answer.
+        """
         if message.epoch > self._topology.epoch:
             return
         bucket = self._buckets.get(int.from_bytes(message.row_key[:BUCKET_NUMBER_BYTES]))
@@ -99,7 +106,9 @@ class StagedCopies(NodeProtocol):
             self._store.compute(partial(_with_chunk, copy.growing, message), partial(self._grown, copy, message, reply))
 
     def _start_of(self, bucket: Bucket, message: NextChunk) -> Growing | None:
-        """Returns what the first chunk is added to, or None if this node lacks the complete earlier body."""
+        """Returns the collection to which a copy's first chunk is added: an empty one, or the earlier body that the copy
+        amends. Returns None if this node lacks that body, or it is incomplete.
+        """
         if isinstance(message, StageChunk):
             return Growing.empty(message.role)
         earlier = self._copies.get(message.earlier)
@@ -142,24 +151,30 @@ class StagedCopies(NodeProtocol):
     # -- bodies
 
     def _bodies(self, row_key: bytes) -> list[IndexedCollection]:
-        """Those that are complete, for this key."""
+        """Returns the complete staged copies whose target is this row key."""
         own = [each.bucket.staged.get(each.name) for each in self._copies.values() if each.row_key == row_key]
         return list(filter(None, own))
 
     def next_body(self, row_key: bytes, record: bytes) -> IndexedCollection | None:
-        """One that the record has not seen. A peer whose state is far from the record has probably just placed it."""
+        """Returns a complete staged copy for this key whose versions `record` has not seen, or None. A peer whose state is
+        far from the record has probably just placed that copy.
+        """
         state = state_of(record)
         return next(
             (body for body in self._bodies(row_key) if body.rows and not versions.has_seen_all(state, body)), None
         )
 
     def resolve(self, row_key: bytes, stub: bytes) -> IndexedCollection | None:
-        """The state that a stub stands for, if this node has its body."""
+        """Returns the whole state of the placed copy for which a stub stands, made from this node's staged body. Returns None
+        if this node lacks that body.
+        """
         states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(row_key))
         return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
 
     def has_result(self, row_key: bytes, stub: bytes) -> bool:
-        """Whether the record in memory, ordinary or linearizable, has all of the state that a stub stands for."""
+        """Returns whether this node's record of the key already has all of the state for which a stub stands. Only a record
+        in memory counts; it may be ordinary or linearizable.
+        """
         return collection_sync.has_all(state_of(self._store.find(slot_of_row(row_key), row_key) or b""), stub)
 
     def _find(self, message: FindStaged, reply: Reply) -> None:
@@ -175,7 +190,7 @@ class StagedCopies(NodeProtocol):
             reply(0 if has_it or self._is_proposed(row_key) else messages.LACKING)
 
     def _drop_ended(self) -> float:
-        """Drops the copies that were placed, or given up."""
+        """Drops the staged copies that were placed, or that have been unused for too long. Returns the time of the next check."""
         for actor, copy in list(self._copies.items()):
             is_old = copy.used_ms + KEPT_TIMEOUTS * self._timeout_ms < self._now.now_ms
             if not copy.is_busy and (self._is_placed(actor, copy) or (is_old and not self._is_pending(copy.slot))):

@@ -29,7 +29,7 @@ class Permit:
 
 
 class TransferQueue(NodeProtocol):
-    """The transfers of this node that run or wait."""
+    """Lets only a few transfers of large collections run at a time, and queues the others."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -38,7 +38,9 @@ class TransferQueue(NodeProtocol):
 
     @contextmanager
     def permit(self, job: Job, row_key: bytes, *, is_stored: bool) -> Iterator[Permit]:
-        """Waits until the job may run a transfer."""
+        """Waits until the job may run a transfer of this key, and yields its permit for the duration of the block. At the
+        end, waiting transfers of the same key get the permit's `result`.
+        """
         permit = Permit(job, row_key, is_stored, self._now.now_ms)
         self._waiting.append(permit)
         self._grant()
@@ -58,7 +60,7 @@ class TransferQueue(NodeProtocol):
         return self._config.memtable_bytes // len(self.running)
 
     def has_since(self, row_key: bytes, since_ms: float) -> bool:
-        """Returns whether a transfer of the key runs or waits that was asked for by this time."""
+        """Returns whether a transfer of this key is running or waiting that was asked for at `since_ms` or earlier."""
         return any(each.row_key == row_key and each.asked_ms <= since_ms for each in (*self.running, *self._waiting))
 
     def _grant(self) -> None:

@@ -45,10 +45,12 @@ class Transferred(NamedTuple):
 
 
 class Transfer(NodeProtocol):
-    """Makes the new state of one key, on the fiber of a job. Its methods raise a Failure or PageUnreadable if a disk fails."""
+    """Makes the new state of one large collection in bounded memory, on the fiber of a job. The caller stores the result. Its
+    methods raise a Failure or PageUnreadable if a disk fails.
+    """
 
     def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
-        """`bytes_max` returns its present share of memory."""
+        """Sets up the transfer of one key. `bytes_max` returns how much memory it may use at present."""
         super().__init__(shared)
         self._job = job
         self._slot = slot
@@ -57,7 +59,8 @@ class Transfer(NodeProtocol):
         self.has_staged = False
 
     def join_mirror(self, ask: Callable[[bytes], bytes], state: bytes, given: bytes | None) -> Transferred:
-        """Makes a mirror of the peer's collection from `state`, and joins it with `given`.
+        """Makes a copy of the peer's collection, the mirror, by fetching the ranges in which it differs from `state`. Returns
+        the mirror, and its join with `given`.
 
         If `given` is None, it joins the record that the store has at the end. `ask` returns the peer's answer to a question.
         """
@@ -76,12 +79,14 @@ class Transfer(NodeProtocol):
         return self._join(state, local, given)
 
     def join_whole(self, record: bytes) -> Transferred:
-        """Joins a peer's record with this node's."""
+        """Joins a peer's whole record with this node's present record, and returns the peer's state with the result."""
         state = self._compute(partial(indexed_if_large, record))
         return self._join(state, self._local(None), None)
 
     def purge(self, wall_ms: int) -> Transferred:
-        """Makes this node's record without the members that have ended by that time, and without those of replaced types."""
+        """Makes and returns a new state of this node's record, without the members that have expired or were deleted by
+        `wall_ms`, and without those of replaced types.
+        """
         state = local = self._local(None)
         if type(local) is IndexedCollection:
             state = self._after(chunks_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
@@ -101,7 +106,9 @@ class Transfer(NodeProtocol):
         raise RecordDamaged("it changes faster than it can be joined")
 
     def _after(self, chunks: Iterator[CollectionChunk], state: bytes, local: bytes) -> bytes:
-        """Returns the state after all chunks of a long change, each of which a worker applies."""
+        """Applies all chunks of a long change to `state`, each in a worker, and returns the result. Changed pages are written
+        to the disk whenever they take too much memory, unless the state is just this node's record `local`.
+        """
         while (following := self._compute(partial(_next_chunk, chunks, state))) is not None:
             state = following if following is local else self._within(following, self._bytes_max())
         return state
@@ -119,7 +126,9 @@ class Transfer(NodeProtocol):
         return with_collection(record, with_trees(state, self._trees_within(state.trees, bytes_max)))
 
     def _trees_within(self, trees: Sequence[Tree], bytes_max: int) -> list[Tree]:
-        """Returns equal trees. They are staged if their pages take more memory than this."""
+        """Returns trees with the same contents that take little memory. If their pages take more than `bytes_max`, they are
+        first written to the disk. Raises RecordDamaged if that fails.
+        """
         if sum(tree.memory_bytes - tree.root.memory_bytes for tree in trees) <= bytes_max:
             return list(trees)
         self.has_staged = True
