@@ -68,7 +68,8 @@ class Audience(NodeProtocol):
         if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
             return
         for bucket in heard:
-            bucket.has_events, bucket.events_since_ms = True, self._now.certain_ms
+            bucket.has_events = True
+            bucket.events_since_ms = self._now.certain_ms
             self._unheard_ms.pop(bucket, None)
         self.ending.difference_update(heard)
         self.last_load = self._loader.last_load
@@ -105,14 +106,13 @@ class Audience(NodeProtocol):
         """
         if not self._is_set:
             return inf
-        if (
-            self._reviewed == (state := (self._broker.subscriptions.changed.count, self._topology.epoch))
-            and not self._unheard_ms
-        ):
+        state = self._broker.subscriptions.changed.count, self._topology.epoch
+        if self._reviewed == state and not self._unheard_ms:
             return inf
         if self._now.now_ms < self._review_ms:
             return self._review_ms
-        self._reviewed, self._review_ms = state, self._now.now_ms + REVIEW_MS
+        self._reviewed = state
+        self._review_ms = self._now.now_ms + REVIEW_MS
         self._broker.meet_members()
         now_ms = self._now.now_ms
         before = self._unheard_ms

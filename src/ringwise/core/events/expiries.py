@@ -147,9 +147,8 @@ class ExpiryEvents(NodeProtocol):
         Afterwards no owner could find or confirm the expiry.
         """
         # Other owners have found an older one, unless this node has missed a change that put it off.
-        if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (
-            bucket := bucket_of(self._shared, expiry.row_key)
-        ):
+        is_recent = expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS
+        if is_recent and (bucket := bucket_of(self._shared, expiry.row_key)):
             was_kept = any(each.pop(expiry, None) is not None for each in (self._reading, *self._kept.values()))
             if was_kept or self._is_news(expiry):
                 self._publish(bucket, expiry, was_kept or expiry.ends_ms < self._restarted_ms)
@@ -165,9 +164,9 @@ class ExpiryEvents(NodeProtocol):
         for owner, kept in self._kept.items():
             is_needed = owner == self._peers.me or self._was_away(owner)
             until_ms = self._now.now_ms - self._delay_ms(owner)
-            while (
-                kept and next(iter(kept.values())) <= until_ms and not (is_needed and len(self._reading) >= READS_MAX)
-            ):
+            while kept and next(iter(kept.values())) <= until_ms:
+                if is_needed and len(self._reading) >= READS_MAX:
+                    break
                 expiry, since_ms = kept.popitem(last=False)
                 if is_needed:
                     self._reading[expiry] = since_ms

@@ -151,10 +151,8 @@ class KeyEvents(NodeProtocol):
         self._move_ms = inf  # until when the first `move_to` waits
         self.expiries: ExpiryEvents | None = None  # while they are published
         self._away_ms: dict[NodeId, int] = {}  # as in `expiries`; it outlasts a time without subscribers
-        self._move_timer, self._expiry_timer = (
-            self._timers.add(self._end_moves),
-            self._timers.add(self._confirm_expiries),
-        )
+        self._move_timer = self._timers.add(self._end_moves)
+        self._expiry_timer = self._timers.add(self._confirm_expiries)
         self.apply_setting(started_ms)
         self._turn.on(turn_end.KEY_EVENTS, self.end_turn)
 

@@ -120,7 +120,9 @@ class Feed:
 
     def copy_queue(self, other: Feed) -> None:
         """Fills the queue of this new feed with the messages that wait in another feed."""
-        self._queue, self._queued_bytes, self.added = other._queue.copy(), other._queued_bytes, len(other._queue)
+        self._queue = other._queue.copy()
+        self._queued_bytes = other._queued_bytes
+        self.added = len(other._queue)
 
     def doubt(self) -> None:
         """Asks the peer for its latest subscriptions, because it may have confirmed some without this node.

@@ -102,7 +102,8 @@ class Sentinel:
 
     def receive(self, link: Link, probe: ReadyProbe) -> None:
         if probe.ready is not None and link.peer in self._missed:
-            self._missed[link.peer], self._ready[link.peer] = 0, probe.ready
+            self._missed[link.peer] = 0
+            self._ready[link.peer] = probe.ready
             self._choose()
 
     def _probe(self) -> None:

@@ -65,7 +65,8 @@ class DeadBacklog(NodeProtocol):
         if not self._uncounted:
             if self._counts and now_ms < (due_ms := self._counts[-1][0] + COUNT_MS):
                 return due_ms
-            self._uncounted, self._sum = [each for each in self._live if store.counts_by_slot(each)[0]], Waiting()
+            self._uncounted = [each for each in self._live if store.counts_by_slot(each)[0]]
+            self._sum = Waiting()
         if self._uncounted:
             prefix = self._uncounted.pop()
             own = self._own_slots()

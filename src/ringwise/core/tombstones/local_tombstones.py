@@ -296,7 +296,10 @@ class LocalTombstones(NodeProtocol):
             if lookup.log_position >= 0:
                 break
             lookup.log_position = store.position
-        while waiting and (store.failed or store.sync_mode == "off" or store.synced >= waiting[0][0].log_position >= 0):
+        while waiting:
+            is_synced = store.sync_mode == "off" or store.synced >= waiting[0][0].log_position >= 0
+            if not (store.failed or is_synced):
+                break
             lookup, then = waiting.popleft()
             then([] if store.failed else sorted([*lookup.same, *lookup.absent]))
         if waiting:

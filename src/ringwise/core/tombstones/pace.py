@@ -51,7 +51,8 @@ class CollectionPace(NodeProtocol):
         writes = max(0, self._store.written - self._written)
         self._written += writes
         if writes or self._requests != self._shared.requests:
-            self._served_ms, self._requests = self._now.now_ms, self._shared.requests
+            self._served_ms = self._now.now_ms
+            self._requests = self._shared.requests
         is_idle = self._now.now_ms > self._served_ms + IDLE_MS
         self._account.extra = URGENT if is_idle else URGENT * self._store.budget.spare
         owners = min(len(self._topology.owners[0]), USUAL_OWNERS) or 1

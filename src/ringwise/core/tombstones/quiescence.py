@@ -87,11 +87,8 @@ class QuiescenceBarrier(NodeProtocol):
             self._new = {}
             for asker, (then, absent) in new.items():
                 self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then, absent)
-        if (
-            self._questions
-            and self._shared.jobs.is_quiescent
-            and all(protocol.is_quiescent for protocol in self._background)
-        ):
+        may_answer = self._questions and self._shared.jobs.is_quiescent
+        if may_answer and all(protocol.is_quiescent for protocol in self._background):
             self._questions = {asker: each for asker, each in self._questions.items() if not self._answer(each)}
         if self._questions:
             self._turn.next |= turn_end.QUIESCENCE

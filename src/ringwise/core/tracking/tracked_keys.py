@@ -173,7 +173,8 @@ class TrackedKeys(NodeProtocol):
 
     def _send(self, node: NodeId, row_keys: list[bytes], prefixes: dict[int, list[bytes]] | None = None) -> None:
         if not self._owners:
-            self._session, self._up = self._clock.issue(), self._members_up()
+            self._session = self._clock.issue()
+            self._up = self._members_up()
         owner = self._owners.get(node) or self._owners.setdefault(node, _Owner(self._now.now_ms))
         owner.sent += 1
         message = Watch(self._session, owner.sent, self._watches, self._now.wall_ms, row_keys, prefixes)
@@ -215,7 +216,9 @@ class TrackedKeys(NodeProtocol):
         if message.number != owner.received + 1:
             self._restart()
             return
-        owner.heard_ms, owner.received, owner.confirmed = self._now.now_ms, message.number, message.received
+        owner.heard_ms = self._now.now_ms
+        owner.received = message.number
+        owner.confirmed = message.received
         for change in message.changes:
             if change.watch == OF_PREFIX:
                 self._gather(node, change)
@@ -330,9 +333,8 @@ class TrackedKeys(NodeProtocol):
             return inf
         now_ms = self._now.now_ms
         silent_ms = self._now.now_ms - self._timeout_ms
-        if self._owners and (
-            self._up != self._members_up() or any(each.heard_ms < silent_ms for each in self._owners.values())
-        ):
+        has_silent_owner = any(each.heard_ms < silent_ms for each in self._owners.values())
+        if self._owners and (self._up != self._members_up() or has_silent_owner):
             self._restart()
         if now_ms >= self._probe_ms:
             self._probe_ms = now_ms + min(PROBE_MS, self._timeout_ms / 4)

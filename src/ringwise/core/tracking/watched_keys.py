@@ -94,7 +94,9 @@ class WatchedKeys(NodeProtocol):
             return
         if message.number <= watcher.received:
             return
-        watcher.send, watcher.heard_ms, watcher.received = send, self._now.now_ms, message.number
+        watcher.send = send
+        watcher.heard_ms = self._now.now_ms
+        watcher.received = message.number
         if message.prefixes is not None:
             watcher.prefixes = {number: tuple(each) for number, each in message.prefixes.items()}
             watcher.prefixes_since_ms = watcher.prefixes_since_ms or self._now.certain_ms

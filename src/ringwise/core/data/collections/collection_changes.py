@@ -269,7 +269,8 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         dot = actor, counter = new.actor, new.counter
         if vector.get(actor) != counter - 1:
             return None
-        vector[actor], role = counter, new.content_type
+        vector[actor] = counter
+        role = new.content_type
         changes += (dot,)
         if role == own_role:
             value = new.value

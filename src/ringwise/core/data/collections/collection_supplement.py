@@ -102,14 +102,14 @@ def with_versions(
 
     The result remembers no recent deltas, because no delta leads to it.
     """
-    if isinstance(state, IndexedCollection) and len(added) + len(lost) <= max(
-        DELTA_VERSIONS_MAX, state.count_rows() // 2
-    ):
+    changes = len(added) + len(lost)
+    if isinstance(state, IndexedCollection) and changes <= max(DELTA_VERSIONS_MAX, state.count_rows() // 2):
         own = copy_of(state)
         own.revisions = Revisions()  # the event loop may be adding to those of the record
         changed = with_delta(own, delta_of(added, lost), b"")
         if changed is not None:
-            changed.progress, changed.revisions = Progress.of(head, head.missing), Revisions()
+            changed.progress = Progress.of(head, head.missing)
+            changed.revisions = Revisions()
             changed.world = head.world
             changed.partial = head.partial
             return with_trees(changed, changed.trees)

@@ -157,7 +157,8 @@ class Revisions(msgspec.Struct, gc=False):
         first = 0
         size = self.size
         while size > size_max:
-            first, size = first + 1, size - len(self._all[first].delta) - REVISION_BYTES
+            size -= len(self._all[first].delta) + REVISION_BYTES
+            first += 1
         return Revisions(self._all[first : self._end], self._end - first, size, self._size_max) if first else self
 
     @property

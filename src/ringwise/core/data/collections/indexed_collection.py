@@ -75,7 +75,8 @@ UNSORTED_BYTES_MAX = 32 * 1024  # of a sorted set that may lack its score index:
 ENCODED_MAX = 4  # encoded states that are kept
 DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
 _WITH_MISSING = WITH_MISSING[0]
-_VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
+_VERSION_BYTES_MIN = 40
+_HEAD_BYTES = 56
 NAME_LENGTH = slice(4)  # in the value of a version
 _as_int = int.from_bytes
 _as_bytes = Struct(">QB").pack
@@ -451,7 +452,10 @@ def without_content(role: str, world: int, partial: int) -> IndexedCollection:
     makes a first state.
     """
     empty = IndexedCollection()
-    empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), world, partial
+    empty.content_type = role
+    empty.kind = maps.KINDS.get(role)
+    empty.world = world
+    empty.partial = partial
     empty.derived = None
     return empty
 
@@ -523,7 +527,9 @@ def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedC
     deltas.
     """
     other = copy_of(state)
-    other.others, other.totals, other.revisions = tuple(others), state.totals.after(others, state.others), Revisions()
+    other.others = tuple(others)
+    other.totals = state.totals.after(others, state.others)
+    other.revisions = Revisions()
     return with_trees(other, other.trees)
 
 

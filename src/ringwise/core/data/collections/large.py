@@ -47,9 +47,9 @@ def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
     That is the whole record if it is small, and otherwise a delta, or b"" if nothing is lacking. Returns None if the record
     does not remember enough deltas.
     """
-    marks = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
+    flag = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
     state = as_indexed(record)
-    seen = Progress.of(Context([*marks, *context.vector], context.cloud))
+    seen = Progress.of(Context([*flag, *context.vector], context.cloud))
     if state is None or is_inline(state):
         return encoded(record)
     if seen.includes(state.progress):

@@ -32,7 +32,8 @@ REMEMBERED_SHARE = 32  # of the rows. To check more names takes about as long as
 LOOKUPS_AT_ONCE, LEAVES_AT_ONCE = 400, 200  # a few milliseconds
 RECENT_MAX = 128  # names of the last writes that the search tries
 _TOPIC = "lasting fields"
-_EXPIRY, _NEVER = pack(FIELD_EXPIRY), bytes(8)  # in an encoded row: the content type of an expiry, and HPERSIST's time
+_EXPIRY = pack(FIELD_EXPIRY)  # the content type of an expiry in an encoded row
+_NEVER = bytes(8)  # the time that HPERSIST writes
 _ONE_VERSION = b"\x91"  # with which msgpack begins such a row
 
 

@@ -231,7 +231,8 @@ class Tree:
                 counts[at] += added
             page = Branch(branch.keys, children, counts, branch.height, branch.origin)
         after = _new(type(self))  # to call `__init__` takes twice as long
-        after.root, after.size = page, self.size + added
+        after.root = page
+        after.size = self.size + added
         after.memory_bytes = memory_bytes + growth
         after.snapshot = self.snapshot
         return after, old

@@ -75,9 +75,9 @@ def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
 
     Returns False if only one of the two is linearizable, because their merge may then set the other aside (V10).
     """
-    if not (is_worth_ranges(state) and is_state(record)) or has_linearizable_flag(record) != has_linearizable_flag(
-        state
-    ):
+    if not (is_worth_ranges(state) and is_state(record)):
+        return False
+    if has_linearizable_flag(record) != has_linearizable_flag(state):
         return False
     theirs = indexed.progress if (indexed := as_indexed(record)) else Progress.of(versions.seen_dots(record))
     return not state.progress.includes(theirs)

@@ -662,11 +662,9 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
     count as expired up to the time on which the owners have agreed.
     """
     record = with_agreed_fields(record)
-    if (
-        has_no_expiry(record)
-        or visible_version(head_of(record), until_ms) is not None
-        or visible_version(record, 0) is None
-    ):
+    if has_no_expiry(record) or visible_version(head_of(record), until_ms) is not None:
+        return record
+    if visible_version(record, 0) is None:  # The key is deleted, and has not expired.
         return record
     indexed = as_indexed(record)
     state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
@@ -844,11 +842,9 @@ def is_overtaken(context: Context, record: bytes) -> bool:
 
     If there is no record, but the context has seen a write, then the key was deleted and its tombstone was collected (V8).
     """
-    return (
-        unseen_dots(context, record) > 0
-        if record and record != ONLY_LINEARIZABLE_FLAG
-        else bool(context.vector or context.cloud)
-    )
+    if record and record != ONLY_LINEARIZABLE_FLAG:
+        return unseen_dots(context, record) > 0
+    return bool(context.vector or context.cloud)
 
 
 def context_with_record(context: Context, record: bytes) -> Context:

@@ -56,7 +56,10 @@ def read_stream(reader: Reader, revision: int, new_table: Callable[[], Table]) -
     for _ in reader.counted():
         for id_, fields in _read_node(reader):
             require(id_ > last, "the ids of a stream do not rise")
-            length, first, last = length + 1, first if length else id_, id_
+            if not length:
+                first = id_
+            last = id_
+            length += 1
             yield b"".join((rows.ENTRIES, id_, _TAG, b"\0", rows.pack_fields(fields)))
     require(reader.number() == length or reader.skipped_bytes, "a stream has another length than it announces")
     head = Head(max(last, _read_id(reader)), length)
@@ -96,7 +99,8 @@ def _read_node(reader: Reader) -> Iterator[tuple[Id, list[bytes]]]:
         require(len(taken) == count * width, "an entry of a stream is cut off")
         return taken
 
-    count, shared = _integer_in(live) + integer(), fields(integer())
+    count = _integer_in(live) + integer()
+    shared = fields(integer())
     integer()
     for _ in range(count):
         flags = integer()
@@ -265,7 +269,10 @@ class _StreamWriter:
             self._end_node()
         self._node.append((id_, rows.unpack_fields(value[rows.PAYLOAD])))
         self._node_bytes += len(value) - rows.PAYLOAD.start
-        self._length, self._first, self._last = self._length + 1, self._first if self._length else id_, id_
+        if not self._length:
+            self._first = id_
+        self._last = id_
+        self._length += 1
 
     def _end_node(self) -> None:
         if not self._node:

@@ -56,7 +56,8 @@ class Pages:
         size = self.size
         touched: set[int] = set()
         for offset, part in edits:
-            done, length = min(0, size - offset), len(part)  # it is negative in a gap
+            done = min(0, size - offset)  # It is negative while a gap is filled.
+            length = len(part)
             while done < length:
                 number, at = divmod(offset + done, PAGE_BYTES)
                 count = min(PAGE_BYTES - at, length - done if done >= 0 else -done)

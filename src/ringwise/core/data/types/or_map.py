@@ -271,7 +271,9 @@ class Field:
             later = [each for each in added if each.flags > max(cut, stamp_at(expiry_ms))]
             if later or expiry_ms <= wall_ms:
                 cut = max([cut, *(cut_of(each) or 0 for each in later)])
-                self.base, self.tag, self._contributions = None, counters.cut_tag(cut), later
+                self.base = None
+                self.tag = counters.cut_tag(cut)
+                self._contributions = later
                 self.counted = counters.last_of_each_actor(later)
                 self.ended = [each for each in self.versions if each not in later]
             else:

@@ -31,7 +31,8 @@ MEMBER = "\0s"
 MEMBER_TOMBSTONE = "\0S"
 _STAMP_BYTES = 8
 # in the value of a member tombstone
-_DELETED, _AGREED = slice(_STAMP_BYTES, 2 * _STAMP_BYTES), slice(2 * _STAMP_BYTES, None)
+_DELETED = slice(_STAMP_BYTES, 2 * _STAMP_BYTES)
+_AGREED = slice(2 * _STAMP_BYTES, None)
 _new = object.__new__
 
 
@@ -118,7 +119,8 @@ class Members:
         members = _new(cls)
         members.by_name = rows.rows
         members.obsolete = []
-        members.tombstones, members.registers = tombstones, registers = [], []
+        members.tombstones = tombstones = []
+        members.registers = registers = []
         cut = ended = 0
         for each in rows.others:
             if each.content_type == MEMBER_TOMBSTONE:
