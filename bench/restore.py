@@ -12,13 +12,14 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from harness import servers
 from harness.clients import client_of
 from harness.dev_cluster import DevCluster
 from harness.generator import command, key_of
-from harness.servers import BenchmarkError, Process, processor_seconds
+from harness.servers import BenchmarkError, Process, processor_seconds, rss_bytes
 from harness.trials import Parser, Trial
 
 from bench import capacity, pages
@@ -26,6 +27,7 @@ from bench.processor_time import program_of
 
 OPTIONS = "--membership", "wan"
 HASH_FIELDS = 10_000
+SAMPLE_S = 0.05  # The memory is read so often.
 
 
 def expiring(items: range) -> bytes:
@@ -47,23 +49,32 @@ CASES: dict[str, Callable[[range], bytes]] = {
 
 
 def timed(cluster: DevCluster, program: Path, *words: object) -> list[str]:
-    """Returns the seconds of a command, the processor seconds of it and of the busiest node, and its peak memory in MB.
-
-    The memory is that of its largest process.
-    """
+    """Returns the seconds of a command, the processor seconds of it and of the busiest node, and its peak memory in MB."""
     system = cluster.system
     began_s = time.monotonic()
-    before_s = list(map(processor_seconds, system.pids))
+    command_s = sum(os.times()[2:4])
+    nodes_s = list(map(processor_seconds, system.pids))
     process = Process([program, *words, "--port", cluster.port], cluster.directory / "command")
-    _, status, usage = os.wait4(process.popen.pid, 0)
-    process.popen.returncode = os.waitstatus_to_exitcode(status)
+    peak_bytes = 0
+    while process.popen.poll() is None:
+        with suppress(FileNotFoundError, ProcessLookupError):  # One of the processes has just ended.
+            peak_bytes = max(peak_bytes, rss_bytes(family_of(process.popen.pid)))
+        time.sleep(SAMPLE_S)
     if process.popen.returncode:
         raise BenchmarkError(process.tail())
     took_s = time.monotonic() - began_s
     system.settle()
-    node_s = max(processor_seconds(pid) - before for pid, before in zip(system.pids, before_s, strict=True))
-    seconds = took_s, usage.ru_utime + usage.ru_stime, node_s
-    return [*(f"{each:.2f}" for each in seconds), str(usage.ru_maxrss // 1024)]
+    node_s = max(processor_seconds(pid) - before for pid, before in zip(system.pids, nodes_s, strict=True))
+    seconds = took_s, sum(os.times()[2:4]) - command_s, node_s
+    return [*(f"{each:.2f}" for each in seconds), str(peak_bytes >> 20)]
+
+
+def family_of(pid: int) -> list[int]:
+    """Returns the ids of a process and of its children."""
+    return [
+        pid,
+        *(int(child) for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()),
+    ]
 
 
 def measure_case(trial: Trial, case: str, keys: int, engine: str, programs: dict[str, Path]) -> list[list[str]]:

@@ -5,6 +5,8 @@ import shutil
 import subprocess
 import tarfile
 from contextlib import closing
+from functools import partial
+from importlib import import_module
 
 import pytest
 from checks.durability.backup import connect, value_of
@@ -15,6 +17,7 @@ from tests.cluster.backup_commands import ringwise, running
 from ringwise.admin.incremental import IncrementalUpload, Summary
 from ringwise.admin.object_store import ObjectStore
 from ringwise.cli import restore_tasks
+from ringwise.cli.older_restores import OlderCluster
 from ringwise.cli.restore_tasks import NewCluster, progress_text
 from ringwise.storage.backups import tasks
 from ringwise.storage.backups.backup import snapshots_in
@@ -179,6 +182,13 @@ def test_commands_that_run_at_once_all_succeed(source, tmp_path):
         commands = [subprocess.Popen([*words, f"{number}/2"], stdout=subprocess.PIPE, text=True) for number in (1, 2)]
         said = [each.communicate()[0] for each in commands]
         assert [each.returncode for each in commands] == [0, 0] and any("hash tree equals" in each for each in said)
+        expect_whole(new)
+
+
+def test_the_batches_of_earlier_releases_restore_the_same(source, tmp_path, monkeypatch):
+    monkeypatch.setattr(import_module("ringwise.cli.restore"), "NewCluster", partial(OlderCluster, takes_chunks=True))
+    with running(tmp_path, 1) as new:
+        ringwise("restore", source / "backups", "--port", new.port)
         expect_whole(new)
 
 
