@@ -75,7 +75,11 @@ class BackupDonor:
     """Has a backup and its files. Its methods raise StorageError, PageUnreadable, OSError, and StoreError for S3."""
 
     def __init__(self, backup: Backup, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
-        """`remote` has the files that are not on this machine. It keeps about `room_bytes` of them at most."""
+        """Checks that no snapshot lacks an SSTable.
+
+        `remote` has the files that are not on this machine, by the paths that they get here. About `room_bytes` of them are
+        kept.
+        """
         self.backup = backup
         sizes = {path: each.size for path, each in remote.items()}
         self.files = {node: EngineFiles(snapshot.path, sizes) for node, snapshot in backup.snapshots.items()}
@@ -83,7 +87,7 @@ class BackupDonor:
         self._has_remote_files = bool(remote)
 
     def verify(self, node: NodeId, show: Callable[[int], None]) -> None:
-        """Reads a whole snapshot, which gives its manifest a table of contents. `show` gets each slot."""
+        """Reads and checks the whole snapshot of a node, which gives its manifest a table of contents. `show` gets each slot."""
         with self._present({node: self.files[node].paths}):
             self.backup.snapshots[node].verify(show)
 
@@ -97,7 +101,9 @@ class BackupDonor:
         return unsettled_in(self.backup, hints, self._record_of)
 
     def expect(self, tasks: Sequence[Task]) -> None:
-        """Announces the tasks that `batches` will get, each with its position in this list."""
+        """Announces the tasks that `batches` will get, so that their files are kept. The position of a task in the list is
+        its number.
+        """
         for number, task in enumerate(tasks if self._has_remote_files else ()):
             self._fetched.expect(number, _all_of(self._paths_for(task.slots, task.buckets)))
 

@@ -29,7 +29,7 @@ Progress = Callable[[float], None]  # gets the share of a member's bytes that ha
 
 
 class Download:
-    """Of one backup. Its methods raise CallError, BackupUnusable and OSError."""
+    """Fetches the snapshots of one backup from the members. Its methods raise CallError, BackupUnusable and OSError."""
 
     def __init__(self, backup: str, clients: Mapping[Member, NodeClient]) -> None:
         self._backup = backup
@@ -38,7 +38,11 @@ class Download:
         self._snapshots: list[Path] = []  # on this machine; they count after `finish`
 
     def to_directory(self, member: Member, files: Sequence[SnapshotFile], directory: Path, show: Progress) -> int:
-        """Returns the bytes that the member's last snapshot there lacks."""
+        """Saves a member's snapshot in a directory of backups. Returns the size of the files that the member's last snapshot
+        there lacks.
+
+        The new snapshot counts only after `finish`.
+        """
         snapshot, previous = begin_snapshot(directory, self._backup, member.name, member.id)
         try:
             for file, pieces in self._files(member, files, show):
@@ -55,7 +59,9 @@ class Download:
             add_file(stream, f"{self._backup}/{snapshot_name(member.name, member.id)}", file, pieces)
 
     def to_store(self, member: Member, files: Sequence[SnapshotFile], upload: IncrementalUpload, show: Progress) -> int:
-        """Returns the bytes that the store lacked. Raises StoreError, too."""
+        """Uploads the files of a member's snapshot that the store lacks, and returns their size in bytes. Raises StoreError,
+        too.
+        """
         return sum(upload.add(file, pieces) for file, pieces in self._files(member, files, show))
 
     def finish(self) -> None:
@@ -64,7 +70,7 @@ class Download:
         self._snapshots = []
 
     def close(self) -> None:
-        """Removes what is not finished."""
+        """Removes the snapshots that `to_directory` has saved, unless `finish` was called."""
         while self._snapshots:
             discard_snapshot(self._snapshots.pop())
 
@@ -91,6 +97,7 @@ class Download:
             done += file.size
 
     def _remind(self) -> None:
+        """Tells all members once a minute that their snapshots are still needed."""
         if time.monotonic() > self._reminded_s + REMIND_S:
             for client in self._clients.values():
                 with suppress(CallError):  # that is reported when its files are asked for

@@ -74,7 +74,9 @@ class IncrementalUpload:
     def __init__(
         self, store: ObjectStore, name: str, snapshots: dict[str, list[SnapshotFile]], warn: Callable[[str], None]
     ) -> None:
-        """Writes the file list."""
+        """Writes the file list of the backup, which names the objects that it shares with earlier backups, and those that it
+        will upload.
+        """
         self._store = store
         self._name = name
         self._warn = warn
@@ -88,7 +90,9 @@ class IncrementalUpload:
         self._stored = set(shared)
 
     def add(self, file: SnapshotFile, pieces: Iterable[bytes]) -> int:
-        """Returns the bytes that it has uploaded. Takes no piece if the store has the file. Raises BackupUnusable, too."""
+        """Uploads a file, and returns its size. If the store has the file, it takes no piece, and returns 0. Raises
+        BackupUnusable, too.
+        """
         if file.digest in self._stored:
             return 0
         with self._store.upload(self._list.key_of(file.digest), file.size) as stream:
@@ -97,7 +101,7 @@ class IncrementalUpload:
         return file.size
 
     def finish(self, summary: Summary) -> str:
-        """Makes the backup count, and returns the key of its summary."""
+        """Writes the summary, which makes the backup count, and returns the key of the summary."""
         key = f"{self._name}{'.partial' * (summary.state != State.COMPLETE)}{SUMMARY}"
         self._store.write(key, msgspec.json.encode(summary))
         if self._name + LIST not in self._store.objects():
@@ -105,7 +109,11 @@ class IncrementalUpload:
         return key
 
     def _shared(self, sizes: Mapping[str, int]) -> tuple[dict[str, str], set[str]]:
-        """Returns the uploader of each digest that the store has, and the backups whose lists name these objects."""
+        """Finds the files, among those with these digests and sizes, that earlier backups have stored.
+
+        Returns the name of the backup that has uploaded each digest, and the names of the backups whose file lists name these
+        objects.
+        """
         summaries = {name: key for name, key in listed_in(self._store.objects()).items() if name < self._name}
         complete = [name for name, key in summaries.items() if key == name + SUMMARY]
         stored = {key: each.size for key, each in self._store.objects(FOLDER).items()}
@@ -129,14 +137,17 @@ class IncrementalUpload:
 
 
 def listed_in(keys: Iterable[str]) -> dict[str, str]:
-    """Returns the backups that have a file list, the oldest first: by name, the key of its summary, or "" if it has none."""
+    """Returns the backups whose file lists are among these keys, the oldest first.
+
+    The result has the key of each backup's summary by the name of the backup, or "" if the backup has no summary.
+    """
     keys = sorted(keys)
     summaries = {found[1]: found[0] for found in map(SUMMARY_KEY.fullmatch, keys) if found}
     return {found[1]: summaries.get(found[1], "") for found in map(_LIST_KEY.fullmatch, keys) if found}
 
 
 def read_list(store: ObjectStore, name: str) -> FileList:
-    """Raises StoreError and BackupUnusable."""
+    """Returns the checked file list of the backup with this name. Raises StoreError and BackupUnusable."""
     data = store.read(name + LIST)
     url = f"{store.url}/{name}{LIST}"
     if with_checksum(data[CHECKSUM_BYTES:]) != data:
@@ -158,7 +169,7 @@ def _is_snapshot(name: str) -> bool:
 
 
 def read_summary(store: ObjectStore, key: str) -> Summary:
-    """Raises StoreError and BackupUnusable."""
+    """Returns the summary that is stored under this key. Raises StoreError and BackupUnusable."""
     try:
         return _decode_summary(store.read(key))
     except UNDECODABLE as error:
@@ -229,6 +240,9 @@ def sweep(store: ObjectStore) -> None:
 
 
 def _orphans(store: ObjectStore, summaries: Sequence[str]) -> list[str]:
-    """A listing of several pages may have missed the file list of a new summary, so this one looks again."""
+    """Returns those of these summaries that have no file list.
+
+    It lists the store again, because a listing of several pages may have missed the file list of a new summary.
+    """
     listed = listed_in(store.objects()).values() if summaries else ()
     return [key for key in summaries if key not in listed]

@@ -1,6 +1,7 @@
-"""The objects under one prefix in S3, or in a store that speaks its protocol. s3_backups.py keeps backups there (S8).
+"""Reads and writes the objects under one prefix in S3, or in a store that speaks its protocol (S8).
 
-obstore takes the credentials, the region and the endpoint from the variables of AWS's own tools.
+s3_backups.py keeps backups there. obstore takes the credentials, the region and the endpoint from the variables of AWS's own
+tools.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class StoreError(StartError):
 
 
 class StoreBusy(StoreError):
-    """It answers, but cannot serve for now."""
+    """The store answers, but cannot serve for now."""
 
 
 class ConnectionBroken(StoreError):
@@ -75,7 +76,7 @@ class StoredObject(NamedTuple):
 
 
 class ObjectStore:
-    """Keys are relative to the prefix of the URL. All methods raise StoreError."""
+    """Stands for the objects under the prefix of an s3:// URL. Keys are relative to that prefix. All methods raise StoreError."""
 
     def __init__(self, url: str, warn: Callable[[str], None]) -> None:
         bucket, _, path = url.removeprefix(SCHEME).partition("/")
@@ -94,7 +95,7 @@ class ObjectStore:
         self.keeps_versions = False  # The reply to a write tells this. A deletion then frees no space.
 
     def _client(self, retries: int = sys.maxsize, sent_bytes: int = 0) -> S3Store:
-        """Returns a client whose requests send at most so many bytes at once."""
+        """Returns a client of obstore. Its timeouts allow for requests that send `sent_bytes` at once."""
         from obstore.store import S3Store  # it takes long to import, and few commands need it
 
         silence = timedelta(seconds=SILENCE_S + sent_bytes / SLOWEST_BYTES_PER_S)
@@ -114,6 +115,7 @@ class ObjectStore:
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
+        """Turns the errors of obstore in the block into kinds of StoreError."""
         from obstore.exceptions import BaseError
 
         try:
@@ -131,7 +133,10 @@ class ObjectStore:
             raise kind(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
 
     def _repeated(self, request: Callable[[], T]) -> T:
-        """Runs a request that may be repeated. obstore repeats neither a listing that is cut, nor a silent deletion."""
+        """Runs a request, and repeats it for up to PATIENCE_S while its connection breaks.
+
+        obstore itself repeats neither a listing that is cut, nor a silent deletion.
+        """
         deadline_s = time.monotonic() + PATIENCE_S
         pause_s = PAUSE_S_MIN
         while True:
@@ -145,7 +150,11 @@ class ObjectStore:
             pause_s = min(PAUSE_S_MAX, 2 * pause_s)
 
     def _objects(self, folder: str | None) -> Sequence[Any]:
-        """Every command begins with this. An address that has never answered is probably wrong, so nobody waits for it."""
+        """Lists the objects in a folder, or directly under the prefix, as obstore describes them.
+
+        Every command begins with a listing. An address that has never answered is probably wrong, so the first one is tried
+        only a few times.
+        """
         if not self._has_answered:
             self._has_answered = True
             try:
@@ -181,7 +190,10 @@ class ObjectStore:
             yield self._range(key, offset, min(end, offset + READ_BYTES))
 
     def reader(self, key: str, size: int, show: Callable[[float], None], ahead_bytes: int = 0) -> BinaryIO:
-        """As `pieces`, as a stream that can seek. `show` gets the share that has come."""
+        """Returns the content of an object of `size` bytes as a stream that can seek.
+
+        Each request fetches `ahead_bytes`, or by default READ_BYTES. `show` gets the position as a share of the size.
+        """
 
         def read(start: int, count: int) -> bytes:
             show(start / max(1, size))
@@ -200,7 +212,7 @@ class ObjectStore:
         self.keeps_versions = version not in (None, "null")
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Deletes them in any order. A key need not exist."""
+        """Deletes the objects with these keys, in any order. A key need not exist."""
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
             list(pool.map(self._remove, keys))
 
@@ -241,7 +253,10 @@ class ObjectStore:
 
 
 def _checked_endpoint() -> str:
-    """Empty for that of AWS. Raises StoreError for variables on which obstore would panic."""
+    """Returns the endpoint that the environment names, or "" for that of AWS.
+
+    Raises StoreError for variables on which obstore would panic.
+    """
     for name in (*_ENDPOINTS, *_SIGNED):
         value = os.environ.get(name, "")
         if value != value.strip() or not value.isprintable():
@@ -278,7 +293,7 @@ class _Ranges(io.RawIOBase):
 
 
 class _Pieces(io.RawIOBase):
-    """What is written goes to the thread of an upload."""
+    """Is a stream that passes what is written to the thread of an upload."""
 
     def __init__(self, pieces: Queue[bytes | BaseException], upload: Future[None]) -> None:
         self._pieces = pieces
@@ -293,7 +308,9 @@ class _Pieces(io.RawIOBase):
         return len(data)
 
     def hand_over(self, piece: bytes | BaseException) -> None:
-        """Raises the StoreError of an upload that has ended."""
+        """Gives the upload a piece, b"" for its end, or an exception that aborts it. Raises the StoreError of an upload that
+        has failed.
+        """
         while not self._upload.done():
             with suppress(Full):
                 self._pieces.put(piece, timeout=0.1)

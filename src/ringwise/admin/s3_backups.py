@@ -36,7 +36,7 @@ _STATE, _ENDED_MS = "ringwise-state", "ringwise-ended-ms"  # Archives have this 
 
 
 class S3Backups:
-    """The URL names a prefix, or one backup under it. All methods raise StoreError."""
+    """Stands for the backups at an s3:// URL, which names a prefix, or one backup under it. All methods raise StoreError."""
 
     def __init__(self, url: str, warn: Callable[[str], None]) -> None:
         prefix, _, last = url.rstrip("/").rpartition("/")
@@ -62,12 +62,15 @@ class S3Backups:
         return sorted(listed)
 
     def catalog(self) -> list[SavedBackup]:
-        """As `listed`, with what the object of each backup tells."""
+        """Returns all backups of the prefix, the oldest first, with the state, the end and the snapshots that their own
+        objects tell.
+        """
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
 
     def chosen(self, *, partial: bool) -> SavedBackup:
-        """Returns the one that the URL names, or else the newest complete one. `partial`: the newest finished one.
+        """Returns the backup that the URL names, or else the newest complete one. With `partial`, it takes the newest
+        finished one.
 
         A backup from the future counts as older than all others.
         """
@@ -114,15 +117,15 @@ class S3Backups:
     def upload_archive(
         self, name: str, state: State, ended_ms: int, size: int
     ) -> tuple[str, AbstractContextManager[BinaryIO]]:
-        """Returns the key of a new archive, and its `ObjectStore.upload`."""
+        """Returns the key for the archive of a new backup, and a context manager whose stream uploads that archive."""
         key = f"{name}{'.partial' * (state != State.COMPLETE)}{ARCHIVE}"
         return key, self.store.upload(key, size, {_STATE: state.value, _ENDED_MS: str(ended_ms)})
 
     def prune(self, document: Document, newest: str, keep: Keep) -> list[str]:
-        """Removes the outdated backups, and the files that no backup needs. Returns the names of the former.
+        """Removes the outdated backups, and the files that no backup needs. Returns the names of the removed backups.
 
-        A backup that cannot be read, such as an archive in cold storage, does not keep the others from being removed.
-        Raises BackupUnusable if a file list cannot be read, because any file may belong to it.
+        A backup that cannot be read, such as an archive in cold storage, does not keep the others from being removed. Raises
+        BackupUnusable if a file list cannot be read, because any file may belong to it.
         """
         catalog = self.catalog()
         for each in catalog:
@@ -146,7 +149,12 @@ class S3Backups:
             self._warn(warning)
 
     def _described(self, saved: SavedBackup) -> SavedBackup | None:
-        """Returns None if it was removed since the listing. If its end is no date, the later time of its object counts."""
+        """Returns a listed backup with what its summary, file list or archive tells, or None if it was removed since the
+        listing.
+
+        If its stored end is no date, the time of its object counts, which is later. If it cannot be read, its `fault` says
+        why.
+        """
         try:
             if saved.state == State.UNFINISHED:
                 return saved._replace(snapshots=tuple(incremental.read_list(self.store, saved.name).snapshots))

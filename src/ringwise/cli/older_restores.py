@@ -30,7 +30,7 @@ class OlderCluster(NewCluster):
     """Stands for members that take no rows in bulk. It keeps their notes itself."""
 
     def __init__(self, name: str, clients: Mapping[NodeId, NodeClient], owners: Owners, takes_chunks: bool) -> None:
-        """Without `takes_chunks`, the members need each large collection as one record."""
+        """Begins without notes. Unless `takes_chunks` is set, the members need each large collection as one record."""
         super().__init__(name, clients, owners)
         self._takes_chunks = takes_chunks
         self._notes: dict[NodeId, dict[bytes, TaskNote]] = {member: {} for member in clients}

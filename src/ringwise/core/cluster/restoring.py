@@ -24,7 +24,7 @@ from ringwise.core.data.keys import ENGINES, first_incarnation
 
 
 class SavedBuckets(msgspec.Struct, frozen=True):
-    """The fields of a backup's topology document that the new cluster takes over."""
+    """Has the fields of a backup's topology document that the new cluster takes over."""
 
     buckets: list[BucketRules]
     named: int
@@ -40,9 +40,10 @@ class SavedBuckets(msgspec.Struct, frozen=True):
 
 
 def layout_of(document: Document) -> str:
-    """A name for what all snapshots of a backup must share: the nodes on which records may be.
+    """Returns a hash of the members and the owners in a document. All snapshots of a backup must have the same hash.
 
-    Buckets, users and libraries may change between the snapshots, as keys do. The newest document then counts.
+    Buckets, users and libraries may change between the snapshots, as keys do. The newest document then counts. For a document
+    from before 0.6.0, it returns the epoch.
     """
     if not document.allows(Format.BACKUP_LAYOUTS):
         return str(document.epoch)
@@ -52,9 +53,10 @@ def layout_of(document: Document) -> str:
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
-    """Gives a new cluster the buckets of a backup, with their numbers and incarnations, so that all row keys stay the same.
+    """Returns the document in which a new cluster has the buckets of a backup, or None if this restore has begun before.
 
-    None if this restore has begun before. Raises ChangeRefused.
+    The buckets keep their numbers and incarnations, so all row keys stay the same. Raises ChangeRefused if the cluster is not
+    new, or lacks some of its expected members.
     """
     if document.restoring == backup:
         return None
@@ -86,7 +88,7 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
 
 
 def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> Document | None:
-    """Opens the cluster to clients. None if it is open. Raises ChangeRefused.
+    """Returns the document that opens a restored cluster to clients, or None if the cluster is open. Raises ChangeRefused.
 
     The `saved` users come only now, since their rules could lock the restore out. Those of the new cluster stay as they are.
     """
@@ -100,7 +102,11 @@ def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> 
 
 
 def check_restoring(document: Document, changed: Document) -> None:
-    """Raises ChangeRefused if a change would disturb a restore. Owners of a forming cluster change without their data."""
+    """Raises ChangeRefused if the change from `document` to `changed` would give a cluster other members, owners or buckets
+    during its restore.
+
+    The owners of a forming cluster change without their data.
+    """
 
     def essentials(each: Document) -> object:
         return each.formed, each.table, each.buckets, [member.id for member in each.members]
@@ -110,7 +116,10 @@ def check_restoring(document: Document, changed: Document) -> None:
 
 
 def _fitted(document: Document, rules: BucketRules) -> BucketRules:
-    """The rules with the N of the new cluster. A bucket keeps an N of its own, unless this names a missing data centre."""
+    """Returns the rules of a saved bucket with the N of the new cluster.
+
+    A bucket keeps an N of its own, unless that N names a data centre which the new cluster lacks.
+    """
     is_possible = isinstance(rules.n, int) or rules.n.keys() <= document.datacenters
     n = rules.n if copies_decided_by(rules.number) and is_possible else document.replicas
     try:
@@ -120,7 +129,10 @@ def _fitted(document: Document, rules: BucketRules) -> BucketRules:
 
 
 def _check_numbers(saved: SavedBuckets) -> None:
-    """A client sends the buckets, and every node will rely on them."""
+    """Raises ChangeRefused if no cluster could have buckets with these numbers, names and incarnations.
+
+    A client has sent the buckets, and every node will rely on them.
+    """
 
     def is_valid(rules: BucketRules) -> bool:
         own = own_range(rules.number)

@@ -54,8 +54,8 @@ from ringwise.core.transfer.restore import BATCH_BYTES_MAX, CheckedBatch, Restor
 from ringwise.core.transfer.tree_transfer import LOGGED_BYTES_MAX
 
 BATCH_ROWS_MAX = 1_000
-STAGED_BYTES_MAX = 64 * 1024 * 1024  # at once: the command waits for their flush
-CHUNK_BYTES = 512 * 1024  # of keys and values, beside the last page
+STAGED_BYTES_MAX = 64 * 1024 * 1024  # Pages of this size are staged at once, while the command waits.
+CHUNK_BYTES = 512 * 1024  # A chunk has so many bytes of keys and values, and at most one page more.
 
 _decode_row = msgpack.Decoder(Row).decode
 
@@ -69,7 +69,7 @@ class _Head(Struct, array_like=True, frozen=True):
 
 
 class RestoredChunk(Struct, frozen=True):
-    head: _Head | None  # in the first one
+    head: _Head | None  # Only the first chunk has it.
     runs: list[tuple[int, list[bytes], list[bytes]]]  # a tree, and its next keys and values
     is_last: bool
 
@@ -167,7 +167,7 @@ def needs_chunks(row_key: bytes, record: bytes) -> bool:
 
 
 def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
-    """Of a record with a large collection. Raises PageUnreadable."""
+    """Yields the encoded chunks of a record that has a large collection. Raises PageUnreadable."""
     state = collection_in(record)
     assert state is not None
     if sorted_set := state.by_type.get(SORTED.entry):
@@ -191,14 +191,17 @@ def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
 
 
 class Assembly(Struct, frozen=True):
-    """The chunks so far. It never changes, so a chunk that was refused can come again. All methods raise RecordDamaged."""
+    """Has the chunks of one collection that have come so far. All methods raise RecordDamaged.
+
+    It never changes, so a chunk that was refused can come again.
+    """
 
     head: _Head
     rest: Record
     ballots_stamp: int
     totals: Sequence[Totals]  # of each type
     trees: Sequence[Tree]
-    lacking: int = 0  # the hash of the entries that the rows demand of the other trees, and that these lack
+    lacking: int = 0  # the hash of the entries that the members need in the other trees, and that have not come yet
 
     @classmethod
     def of(cls, head: _Head) -> Self:
@@ -216,7 +219,7 @@ class Assembly(Struct, frozen=True):
 
     @property
     def stamp(self) -> int:
-        """The greatest one."""
+        """Returns the greatest stamp in the collection so far."""
         return max(
             self.ballots_stamp, *(each.stamp for each in self.totals), *(each.stamp for each in self.rest.siblings)
         )
@@ -226,7 +229,9 @@ class Assembly(Struct, frozen=True):
         return sum(tree.memory_bytes for tree in self.trees)
 
     def with_chunk(self, chunk: RestoredChunk) -> Self:
-        """For a worker. Also raises PageUnreadable."""
+        """Checks the next chunk, and returns an assembly that has it, too. It runs in a worker, and also raises
+        PageUnreadable.
+        """
         trees = list(self.trees)
         totals = list(self.totals)
         lacking = self.lacking
@@ -251,7 +256,7 @@ class Assembly(Struct, frozen=True):
         return structs.replace(self, trees=trees, totals=totals, lacking=lacking)
 
     def record(self) -> bytes:
-        """After the last chunk."""
+        """Returns the record of the collection after its last chunk, if the checksum is right and its trees match each other."""
         bodies = list(map(self._body, range(len(self.totals))))
         rest = self.rest
         state = of_bodies(bodies, rest.siblings, Progress.of(rest, self.head.missing), rest.world, rest.partial)
@@ -270,7 +275,7 @@ class Assembly(Struct, frozen=True):
         return without_content(self.head.content_types[body], 0, 0)
 
     def _rows_in(self, body: int, keys: list[bytes], values: list[bytes]) -> tuple[list[bytes], list[Row]]:
-        """The names of members, and their versions."""
+        """Decodes and checks entries of the tree of members. Returns the names of the members, and the versions of each."""
         role = self.head.content_types[body]
         rows = list(map(_decode_row, values))
         context = Progress.of(self.rest)
@@ -291,6 +296,7 @@ class Assembly(Struct, frozen=True):
         return names, rows
 
     def _demanded(self, body: int, names: list[bytes], rows: list[Row]) -> int:
+        """Returns the hash of the entries that these members need in the tree of removed fields and in the derived tree."""
         stamps = zip(names, map(self._empty(body).removal_stamp, rows), strict=True)
         derivation = DERIVATIONS.get(self.head.content_types[body])
         derived = filter(None, map(derivation.entry_of, names, rows)) if derivation else ()

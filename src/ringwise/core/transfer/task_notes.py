@@ -1,4 +1,4 @@
-"""The notes of the tasks of a restore that a node has on its disk (S8, restore.py).
+"""Keeps a node's *task notes*, each of which says that its disk has all rows of one task of a restore (S8, restore.py).
 
 A second run leaves out these tasks, and the command that finds the notes of all tasks ends the restore. A cluster is restored
 only once, and a task is named after its slots and buckets. So no note can be mistaken for that of another task.
@@ -47,7 +47,7 @@ class TaskNotes:
     """Has the notes of one node, and keeps them in a file."""
 
     def __init__(self, compute: Callable[..., None]) -> None:
-        """`compute` runs a function in a worker, and calls back with its error."""
+        """Begins without notes. `compute` runs a function in a worker, and calls back with its error."""
         self._compute = compute
         self._by_task: dict[bytes, TaskNote] = {}
         self._save: Callable[[bytes], None] = lambda _: None

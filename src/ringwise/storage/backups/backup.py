@@ -1,4 +1,4 @@
-"""The files of a backup (S8). reader.py turns the copies in them into one record for each key.
+"""Creates and finds the directories of a backup (S8). reader.py turns the copies in them into one record for each key.
 
     DIR/20261225-040618.123/n1-8f3a…/manifest       one backup, named by its time in UTC, with a snapshot of each node
                                      engine/ …      the files of the engines
@@ -50,9 +50,9 @@ class Manifest(msgspec.Struct, frozen=True):
     node: NodeId
     document: bytes  # the topology
     records: int
-    root: int  # of the Merkle tree over all rows
+    root: int  # the root of the Merkle tree over all rows
     format: int = FORMAT
-    contents: bytes | None = None  # integrity/contents.py. Releases up to 0.5.0 neither write nor read it
+    contents: bytes | None = None  # the table of contents (integrity/contents.py). Releases up to 0.5.0 have none.
     ended_ms: int = 0  # The snapshot was verified at this time. Releases up to 0.7.0 neither write nor read it.
 
     @classmethod
@@ -65,13 +65,17 @@ _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
 def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
-    """With these bytes, the row keys of the buckets begin. `caches`: also those of buckets that evict keys."""
+    """Returns the bytes with which the row keys of each bucket begin. Without `caches`, it leaves out the `memory` buckets."""
     buckets = [rules for rules in document.all_buckets() if caches or rules.engine != MEMORY]
     return {BucketIncarnation(rules.number, rules.incarnation).prefix for rules in buckets}
 
 
 def slots_at_risk(document: Document, present: Collection[NodeId]) -> int:
-    """Returns in how many slots the other members may be alone with a write, together with those that have lost their data."""
+    """Returns in how many slots a backup may lack an acknowledged write, if it has the snapshots of only the `present`
+    members.
+
+    Members that have lost their data count as absent, too.
+    """
     absent = [member.id for member in document.members if member.id not in present]
     return sum(loss.without_copy + loss.without_majority for loss in losses(document, absent))
 
@@ -84,7 +88,9 @@ def snapshot_name(name: str, node: NodeId) -> str:
 
 
 def check_backups(directory: Path) -> list[Path]:
-    """The backups in a directory. Raises BackupUnusable if it has anything else, and OSError."""
+    """Returns the backups in a directory, the oldest first. Raises BackupUnusable if the directory has anything else, and
+    OSError.
+    """
     backups = sorted(entry for entry in directory.iterdir() if entry.name != "lost+found")
     if any(entry.is_symlink() or not BACKUP_NAME.fullmatch(entry.name) for entry in backups):
         raise BackupUnusable(f"{directory} has other files than backups: name an empty directory")
@@ -122,12 +128,16 @@ def begin_snapshot(
 
 
 def write_manifest(snapshot: Path, manifest: Manifest) -> None:
-    """For a verified snapshot. Raises OSError."""
+    """Writes the manifest of a snapshot that has been verified. Raises OSError."""
     (snapshot / MANIFEST).write_bytes(with_checksum(msgspec.msgpack.encode(manifest)))
 
 
 def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
-    """Returns the bytes of the snapshot, and those that `previous` lacks. Raises OSError."""
+    """Syncs all files of a snapshot. Returns its size in bytes, and the size of the files that it does not share with
+    `previous`.
+
+    Raises OSError.
+    """
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
     sizes = _sizes(snapshot)
@@ -136,7 +146,7 @@ def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
 
 
 def finish_snapshot(snapshot: Path) -> None:
-    """Makes a snapshot with a manifest count, durably. Raises OSError."""
+    """Removes the suffix `.unfinished` from a snapshot, durably, so that it counts. It must have its manifest. Raises OSError."""
     snapshot.rename(snapshot.with_suffix(""))
     sync_path(snapshot.parent)
     sync_path(snapshot.parent.parent)
@@ -151,7 +161,10 @@ def discard_snapshot(snapshot: Path) -> None:
 
 
 def _remove_unfinished(backup: Path, trash: Path) -> None:
-    """Also the snapshots of other nodes, which may be gone for good. A node first moves each one to its own `trash`."""
+    """Removes the unfinished snapshots of an earlier backup, also those of other nodes, which may be gone for good.
+
+    Each snapshot is first renamed to `trash`, so that two nodes of one machine never remove the same one.
+    """
     with suppress(FileNotFoundError):  # another node of this machine has removed the whole backup
         for leftover in _unfinished_in(backup):
             with suppress(FileNotFoundError, PermissionError):  # another node has taken it, or runs as another user
@@ -168,7 +181,7 @@ def _remove_if_empty(backup: Path) -> None:
 
 
 def _sizes(directory: Path) -> dict[int, int]:
-    """Of its files, by inode."""
+    """Returns the size of each file below a directory, by its inode."""
     return {status.st_ino: status.st_size for status in map(Path.stat, filter(Path.is_file, directory.rglob("*")))}
 
 
@@ -176,10 +189,10 @@ def _sizes(directory: Path) -> dict[int, int]:
 
 
 class Snapshot:
-    """The part of a backup that one node has made."""
+    """Stands for the directory that one node has saved for a backup."""
 
     def __init__(self, path: Path) -> None:
-        """Raises StorageError and TopologyTooNew."""
+        """Reads the manifest. Raises StorageError and TopologyTooNew."""
         self.path = path
         try:
             data = (path / MANIFEST).read_bytes()
@@ -195,11 +208,14 @@ class Snapshot:
             raise BackupUnusable(f"{path / MANIFEST} cannot be read: {error}") from error
 
     def open(self) -> Engine:
-        """Raises StorageError."""
+        """Opens the engines of the snapshot for reading. Raises StorageError."""
         return open_to_read(self.path)
 
     def rows(self) -> Iterator[StoredRow]:
-        """All rows in ascending order. Raises StorageError at damage; if rows are missing, only at the end."""
+        """Yields all rows in ascending order, and compares them with the manifest.
+
+        Raises StorageError at a damaged row. If rows are missing, it raises only after the last one.
+        """
         with closing(self.open()) as engine:
             verification = Verification(engine, live=prefixes_of(self.document))
             for page in verification.pages():
@@ -216,22 +232,28 @@ class Snapshot:
         self.manifest = msgspec.structs.replace(saved, contents=verification.contents)
 
     def verify(self, progress: Callable[[int], None]) -> None:
-        """Reads all rows, and calls `progress` with each slot. Then the manifest has its `contents`. Raises StorageError."""
+        """Reads and checks all rows, and calls `progress` with each slot. Raises StorageError.
+
+        Afterwards, the manifest in memory has a table of contents, even if the release that wrote it made none.
+        """
         for slot, _ in groupby(self.rows(), itemgetter(1)):
             progress(slot)
 
     def sections(self, slots: range) -> dict[bytes, int]:
-        """The hash of each one in these slots."""
+        """Returns the hash of each section in these slots, in ascending order. A section is the rows of one bucket in one
+        slot.
+        """
         assert self.manifest.contents is not None
         return sections_in(self.manifest.contents, slots)
 
 
 def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
-    """The finished snapshots of the backup in `path`. Raises BackupUnusable.
+    """Returns the finished snapshots of the backup in `path`, which is one backup or has several. Raises BackupUnusable if
+    there are none.
 
-    Of several backups, it is the newest one that was not interrupted; with `partial`, the newest one with a finished snapshot. A
-    backup that only lacks a snapshot is not passed over: that one may not be copied yet, and an older backup has older data.
-    A backup from the future counts as older than all others.
+    Of several backups, it takes the newest one that was not interrupted; with `partial`, the newest one with a finished
+    snapshot. A backup that only lacks a snapshot is not passed over: that snapshot may not be copied yet, and an older backup
+    has older data. A backup from the future counts as older than all others.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
@@ -241,7 +263,7 @@ def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
 
 
 def passed_over(path: Path, snapshots: list[Path]) -> list[str]:
-    """The names of the backups in `path` that are newer than the one that `snapshots_in` has chosen."""
+    """Returns the names of the backups in `path` that are newer than the backup of these snapshots."""
     return [each.name for each in backups_in(path) if recency(each.name) > recency(snapshots[0].parent.name)]
 
 
@@ -264,15 +286,20 @@ def _unfinished_in(backup: Path) -> list[Path]:
 
 
 def is_interrupted(backup: Path) -> bool:
-    """A directory that was copied during the backup and again after it has a snapshot under both names."""
+    """Returns whether a backup has an unfinished snapshot without a finished one of the same node.
+
+    A directory that was copied during the backup and again after it has a snapshot under both names.
+    """
     return any(not each.with_suffix("").exists() for each in _unfinished_in(backup))
 
 
 class Backup:
-    """The snapshots of one backup."""
+    """Has the snapshots of one backup, by their nodes, and the names of the members whose snapshots are `missing`."""
 
     def __init__(self, snapshots: list[Snapshot]) -> None:
-        """Raises BackupUnusable if they do not belong together."""
+        """Takes the newest topology of the snapshots as that of the backup. Raises BackupUnusable if they do not belong
+        together.
+        """
         self.snapshots = {each.manifest.node: each for each in snapshots}
         self.name = snapshots[0].manifest.backup
         self.document = max((each.document for each in snapshots), key=attrgetter("epoch"))

@@ -1,4 +1,4 @@
-"""A backup as one stream (S8): a tar file with the directory of the backup in it."""
+"""Writes and reads a backup as one stream (S8), which is a tar file with the directory of the backup in it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from ringwise.storage.errors import BackupUnusable
 
 
 def add_file(stream: BinaryIO, snapshot: str, file: SnapshotFile, pieces: Iterable[bytes]) -> None:
-    """`snapshot`: its path in the archive. Raises OSError and BackupUnusable."""
+    """Writes one file into an archive, below the path `snapshot`. Raises OSError, and BackupUnusable if the pieces are
+    damaged.
+    """
     entry = tarfile.TarInfo(f"{snapshot}/{file.name}")
     entry.size, entry.mode, entry.mtime = file.size, 0o600, int(time.time())
     stream.write(entry.tobuf())
@@ -34,7 +36,7 @@ def end_archive(stream: BinaryIO) -> None:
 
 
 def first_snapshot(head: bytes) -> str:
-    """The name of a snapshot in the archive that begins with these bytes. Raises BackupUnusable."""
+    """Returns the name of the first snapshot in the archive that begins with these bytes. Raises BackupUnusable."""
     try:
         with tarfile.open(fileobj=io.BytesIO(head), mode="r|") as archive:
             entry = archive.next()

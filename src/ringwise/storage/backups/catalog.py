@@ -1,4 +1,4 @@
-"""What is known of each backup in a place, without reading its records (S8). admin/s3_backups.py gives the same for S3."""
+"""Describes the backups in a directory, without reading their records (S8). admin/s3_backups.py does the same for S3."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _DATES_END_MS = 1000 * datetime(9999, 1, 1, tzinfo=UTC).timestamp()
 
 
 class State(StrEnum):
-    """The values are stored, and programs read them."""
+    """Says how complete a backup is. The values are stored, and programs read them."""
 
     COMPLETE = "complete"
     ALL_WRITES = "partial-all-writes"  # It lacks some members, but no write that a majority has acknowledged.
@@ -35,7 +35,7 @@ class State(StrEnum):
 
 
 class SavedBackup(NamedTuple):
-    """One backup. Its name is the time at which it began."""
+    """Describes one backup. Its name is the time at which it began."""
 
     name: str
     place: str  # This path or URL names it.
@@ -51,7 +51,10 @@ class SavedBackup(NamedTuple):
         return self.place.rpartition("/")[2]
 
     def is_of(self, document: Document) -> bool:
-        """Returns whether a present or former member has made it. The name of a snapshot ends with the id of its node."""
+        """Returns whether a present or former member of this cluster has made the backup.
+
+        The name of a snapshot ends with the id of its node.
+        """
         nodes = {node.hex() for node in document.former_ids.union(member.id for member in document.members)}
         return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
 
@@ -89,7 +92,11 @@ def _described(path: Path) -> SavedBackup:
 
 
 def _ended_ms(snapshot: Snapshot) -> int:
-    """The manifest of an earlier release has only the time of its file. If a tool has reset that, the backup's start counts."""
+    """Returns the wall-clock time at which a snapshot was finished.
+
+    The manifest of an earlier release lacks that time, so the time of its file counts, but none before the start of the
+    backup.
+    """
     if is_date(snapshot.manifest.ended_ms):
         return snapshot.manifest.ended_ms
     began = datetime.strptime(snapshot.manifest.backup, NAME_FORMAT).replace(tzinfo=UTC)

@@ -26,7 +26,7 @@ def recency(name: str) -> tuple[bool, str]:
 
 
 def future_warnings(names: Iterable[str]) -> list[str]:
-    """Returns one warning for all of these backups that are dated in the future, if any is."""
+    """Returns a list with one warning about those of these backups that are dated in the future, or an empty list if none is."""
     names = sorted(filter(is_future_name, names))
     if not names:
         return []

@@ -36,7 +36,10 @@ class EngineFiles:
     """Has the files of the engines of one snapshot. It can be sent to another process."""
 
     def __init__(self, snapshot: Path, remote_sizes: Mapping[Path, int]) -> None:
-        """`remote_sizes` has the size of each file that is not on this machine yet. Raises BackupUnusable if one is missing."""
+        """Reads RocksDB's manifest, and raises BackupUnusable if an SSTable is missing or has a wrong size.
+
+        `remote_sizes` has the size of each file of the snapshot that is not on this machine yet.
+        """
         self._snapshot = snapshot
         try:
             self._manifest = manifest_in(snapshot / LSM_DIRECTORY)

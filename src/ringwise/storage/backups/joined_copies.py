@@ -33,7 +33,7 @@ _LENGTH_BYTES = 4
 
 
 def joined(copies: Iterable[bytes]) -> bytes:
-    """Of ordinary records. Raises PageUnreadable and OSError."""
+    """Returns the merge of some ordinary records of one key, or b"" if there are none. Raises PageUnreadable and OSError."""
     present = list(filter(None, copies))
     if IndexedCollection not in map(type, present):
         return reduce(versions.merge, dict.fromkeys(present), b"")
@@ -41,10 +41,12 @@ def joined(copies: Iterable[bytes]) -> bytes:
 
 
 def _changes_in(record: bytes) -> int:
+    """Returns how many changes a large collection has seen, or 0 for any other record."""
     return sum(record.vector.values()) + len(record.cloud) if isinstance(record, IndexedCollection) else 0
 
 
 def _join(state: bytes, other: bytes) -> bytes:
+    """Merges two copies of a key in steps, and moves changed pages to a temporary file when they take too much memory."""
     if is_behind(state, other):
         return other
     for part in chunks_of_join(state, other):
@@ -57,7 +59,7 @@ def _join(state: bytes, other: bytes) -> bytes:
 
 
 class _Scratch(Snapshot):
-    """The pages of a copy, and further ones in a file."""
+    """Gives the stored pages of one copy of a collection, and further pages that it keeps in a temporary file."""
 
     def __init__(self, copy: Snapshot) -> None:
         super().__init__()
@@ -72,7 +74,7 @@ class _Scratch(Snapshot):
         return decode_page(self._file.read(int.from_bytes(self._file.read(_LENGTH_BYTES))))
 
     def store_below(self, page: Page) -> Page:
-        """An equal page whose children are references."""
+        """Writes the pages in memory below this page to the file. Returns an equal page whose children are references."""
         if not isinstance(page, Branch):
             return page
         return Branch(page.keys, list(map(self._store, page.children)), page.counts, page.height)

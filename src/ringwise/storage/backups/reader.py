@@ -86,7 +86,7 @@ class Section(NamedTuple):
 
 
 class Unsettled(NamedTuple):
-    """The writes that wait among the hints, as rows of their keys, in ascending order."""
+    """Has the writes that wait among the hints of the snapshots, as rows of their keys in ascending order."""
 
     late: list[StoredRow]  # of linearizable keys (V10)
     pending: list[StoredRow]  # the changes that the next leaseholder of each group would finish (R12)
@@ -165,7 +165,10 @@ class BackupReader:
     """Reads the snapshots, and keeps their engines open. Its methods raise StorageError, PageUnreadable and OSError."""
 
     def __init__(self, backup: Backup, open_engine: OpenEngine | None = None) -> None:
-        """`open_engine` is called when a snapshot is first needed. By default, the snapshot is opened with all its files."""
+        """Reads each snapshot of 0.5.0 or earlier whole, unless that was done before, since it has no table of contents.
+
+        `open_engine` is called when a snapshot is first needed. By default, the snapshot is opened with all its files.
+        """
         self._backup = backup
         self._snapshots = backup.snapshots
         self._open_engine = open_engine or (lambda node: closing(backup.snapshots[node].open()))
@@ -379,6 +382,9 @@ def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[byte
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:
+    """Returns the rows of pending steps in ascending order. An intent counts only if its decision is among the `commits`
+    (R17).
+    """
     due = (each for each in changes if (intent := intent_in(each)) is None or intent.row_key in commits)
     return sorted(
         (storage_key(slot, row_key), slot, row_key, change)
@@ -392,9 +398,9 @@ def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[Store
 def merge_copies(
     copies: Mapping[NodeId, bytes], replicas: Replicas, present: Collection[NodeId], late: Collection[bytes] = ()
 ) -> bytes:
-    """The record that has every acknowledged write in the copies of a key, and in its `late` writes (V10).
+    """Returns the record that has every acknowledged write in the copies of a key, and in its `late` writes (V10).
 
-    `present`: the nodes that have a snapshot.
+    `replicas` has the owners of the key when the backup was made, and `present` the nodes that have a snapshot.
     """
     if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))

@@ -1,4 +1,4 @@
-"""Which backups `--keep` and `--keep-daily` remove (S8).
+"""Decides which backups `--keep` and `--keep-daily` remove (S8).
 
 Only those of the same cluster count, and are removed. After a total loss, the schedule goes on with a new and empty cluster,
 whose backups must not displace those that have the data. Likewise, partial backups never displace complete ones.
@@ -16,17 +16,17 @@ from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
 
 
 class Keep(NamedTuple):
-    """So many of the last backups stay, and one backup of each of so many days."""
+    """Says how many of the last backups stay, and for how many days one backup of each day stays."""
 
     last: int
     days: int = 0
 
 
 def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[SavedBackup]:
-    """Returns those to remove, the oldest first.
+    """Returns the backups that `keep` does not keep, the oldest first.
 
-    `newest` was just made. Backups with later names stay and do not count: they overlap with it, or a clock is wrong.
-    If that is the clock of this machine, they may be the best backups that there are.
+    `newest` names the backup that was just made. Backups with later names stay and do not count: they overlap with it, or a
+    clock is wrong. If that is the clock of this machine, they may be the best backups that there are.
     """
     earlier = sorted(each for each in backups if each.name <= newest)
 

@@ -27,12 +27,12 @@ class SnapshotFile(NamedTuple):
 
 
 def files_in(snapshot: Path) -> list[Path]:
-    """Those of the engines come first, so a copy that has the manifest is whole."""
+    """Returns the files of a snapshot. Those of the engines come first, so a copy that has the manifest is whole."""
     return sorted(filter(Path.is_file, snapshot.rglob("*")), key=lambda path: (path.parent == snapshot, path))
 
 
 def describe(snapshot: Path, path: Path) -> SnapshotFile:
-    """Reads a file of a snapshot. Raises OSError."""
+    """Reads a file of a snapshot, and returns its name, size and digest. Raises OSError."""
     digest = xxh3_128()
     for piece in pieces_of(path):
         digest.update(piece)
@@ -58,7 +58,7 @@ def piece_at(path: Path, offset: int) -> bytes:
 
 
 def checked(file: SnapshotFile, pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The pieces. Raises BackupUnusable at the end, if they are not the file."""
+    """Yields the pieces of a file. After the last piece, it raises BackupUnusable if they do not have the file's digest."""
     digest = xxh3_128()
     for piece in pieces:
         digest.update(piece)
@@ -68,7 +68,10 @@ def checked(file: SnapshotFile, pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previous: Path | None) -> None:
-    """Puts a file into a snapshot. Takes no piece if it can share that of `previous`. Raises OSError and BackupUnusable."""
+    """Puts a file into a snapshot. If the snapshot `previous` has the same file, it makes a hard link, and takes no piece.
+
+    Raises OSError and BackupUnusable.
+    """
     if not FILE_NAME.fullmatch(file.name):
         raise BackupUnusable(f"{file.name!r} is no file of a snapshot")
     target = snapshot / file.name
@@ -84,7 +87,9 @@ def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previ
 
 
 def can_link(source: Path, directory: Path) -> bool:
-    """Whether the directory can have a hard link to this file. Two mounts of one file system cannot share files either."""
+    """Returns whether the directory can have a hard link to this file, by trying. Two mounts of one file system cannot share
+    files.
+    """
     link = directory / "link"
     try:
         os.link(source, link)

@@ -22,7 +22,10 @@ CACHE_BYTES, FILES_MAX = 8 * 1024 * 1024, 20  # These limit an engine that is on
 
 
 class SnapshotWriter:
-    """Call its methods in a worker, and `close` in any case. They raise FlushFailed and OSError."""
+    """Sends rows to the process that writes one snapshot.
+
+    Call its methods in a worker, and `close` in any case. They raise FlushFailed and OSError.
+    """
 
     def __init__(self, snapshot: Path) -> None:
         # The process inherits the mask. A signal to the whole group is for the node, which then gives the snapshot up.
@@ -38,7 +41,7 @@ class SnapshotWriter:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def add(self, rows: Pairs) -> None:
-        """Adds (storage key, record), which ascend within a flush."""
+        """Adds pairs of a storage key and a record to the present flush, within which the keys have to ascend."""
         self._send(rows)
 
     def end_flush(self, stamp: int) -> None:
@@ -50,7 +53,7 @@ class SnapshotWriter:
         self._await_end()
 
     def close(self) -> None:
-        """Gives up a snapshot that is not finished. Nothing writes to its directory afterwards."""
+        """Kills the process, which gives up a snapshot that is not finished. Nothing writes to its directory afterwards."""
         self._process.kill()
         if self._process.returncode is None:
             with suppress(BrokenPipeError):  # The last rows have not been sent.
