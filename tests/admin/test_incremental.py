@@ -51,7 +51,7 @@ class Store:
             raise ObjectMissing(key)
         return self.data[key]
 
-    def pieces(self, key, _size):
+    def pieces(self, key, _start, _end):
         yield self.read(key)
 
     def write(self, key, data):

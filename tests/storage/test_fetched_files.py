@@ -72,3 +72,16 @@ def test_a_file_stays_until_its_last_use_unless_the_room_is_short(tmp_path, room
             assert all(path.read_bytes() == b"x" for path in paths)
             present.append(len(list(tmp_path.iterdir())))
     assert ("".join(fetched), max(present)) == (fetches, peak) and not list(tmp_path.iterdir())
+
+
+def test_a_fetch_that_is_stopped_leaves_no_file(tmp_path):
+    def pieces():
+        yield b"first"
+        files.stop()
+        yield b"second"
+
+    files = FetchedFiles({tmp_path / "a": RemoteFile(11, pieces)}, 0)
+    with files.held([tmp_path / "a"]):
+        with pytest.raises(InterruptedError):
+            files.fetch(tmp_path / "a")
+        assert not list(tmp_path.iterdir())

@@ -7,6 +7,7 @@ These modules are in storage/backups/. Only the last step may run in another pro
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -81,8 +82,10 @@ class BackupDonor:
         kept.
         """
         self.backup = backup
-        sizes = {path: each.size for path, each in remote.items()}
-        self.files = {node: EngineFiles(snapshot.path, sizes) for node, snapshot in backup.snapshots.items()}
+        sizes: defaultdict[Path, dict[Path, int]] = defaultdict(dict)  # by snapshot
+        for path, file in remote.items():
+            sizes[path.parents[1]][path] = file.size
+        self.files = {node: EngineFiles(each.path, sizes[each.path]) for node, each in backup.snapshots.items()}
         self._fetched = FetchedFiles(remote, room_bytes)
         self._has_remote_files = bool(remote)
 
@@ -129,6 +132,10 @@ class BackupDonor:
                 raise BackupUnusable(". ".join(damage.values()))
             avoided = avoided.union(damage)
             yield DamageFound(damage)
+
+    def stop(self) -> None:
+        """Ends the fetches that are under way. The tasks that wait for them raise InterruptedError."""
+        self._fetched.stop()
 
     def _paths_for(self, slots: Sequence[int], buckets: Collection[bytes], avoided: Collection[NodeId] = ()) -> Paths:
         sources = sources_of(self.backup, slots, buckets, avoided)

@@ -36,7 +36,9 @@ from ringwise.storage.backups.snapshot_files import FILE_NAME, SnapshotFile, che
 from ringwise.storage.errors import BackupUnusable
 
 FORMAT = 1
-LIST, SUMMARY, FOLDER = ".files", ".json", "files"
+LIST = ".files"
+SUMMARY = ".json"
+FOLDER = "files"
 SOURCES_MAX = 8  # A backup shares files with so many of the last ones, and with the last complete one.
 SUMMARY_KEY = re.compile(rf"({BACKUP_NAME.pattern})(\.partial)?\.json")
 _LIST_KEY = re.compile(rf"({BACKUP_NAME.pattern})\.files")

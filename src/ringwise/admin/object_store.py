@@ -34,7 +34,8 @@ READ_BYTES = 8 * 1024 * 1024
 REQUESTS_AT_ONCE = 8  # This holds for small objects.
 PATIENCE_S = 180.0  # for one request. It is repeated with its first signature, which S3 accepts only for minutes
 FIRST_RETRIES = 3
-PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 15.0  # between two tries, as obstore has them
+PAUSE_S_MIN = 0.1  # The pause between two tries grows from this one, as that of obstore does.
+PAUSE_S_MAX = 15.0
 SILENCE_S = 30.0  # A request that gets no byte for so long is repeated.
 SLOWEST_BYTES_PER_S = 256 * 1024  # obstore counts the time in which it sends as silence, so an upload gets that on top.
 NO_PROFILES = (
@@ -90,7 +91,8 @@ class ObjectStore:
         self._endpoint = _checked_endpoint()
         if os.environ.get("AWS_PROFILE"):
             warn(NO_PROFILES)
-        self._impatient, self._store = self._client(retries=FIRST_RETRIES), self._client()
+        self._impatient = self._client(retries=FIRST_RETRIES)
+        self._store = self._client()
         self._has_answered = False
         self.keeps_versions = False  # The reply to a write tells this. A deletion then frees no space.
 

@@ -32,7 +32,9 @@ ARCHIVE = ".tar"
 HEAD_BYTES = 4 * 1024  # They have the header of a file in an archive, also with a long name.
 _BACKUP_KEY = re.compile(rf"({BACKUP_NAME.pattern})(\.partial)?\.(tar|json)")
 _NUMBER = re.compile(r"[0-9]{1,18}")
-_STATE, _ENDED_MS = "ringwise-state", "ringwise-ended-ms"  # Archives have this metadata from 0.8.0 on.
+# Archives have this metadata from 0.8.0 on.
+_STATE = "ringwise-state"
+_ENDED_MS = "ringwise-ended-ms"
 
 
 class S3Backups:

@@ -148,6 +148,7 @@ class TaskRunner:
                     show(progress_text(total_bytes, earlier_bytes, _size_of(self._done), time.monotonic() - began_s))
             finally:
                 self._stopped.set()
+                self._donor.stop()
 
     def _work(self, notes: TaskNotes, *, in_own_process: bool) -> None:
         """Restores one task after another, until none waits or another worker has failed."""

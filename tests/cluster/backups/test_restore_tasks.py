@@ -2,21 +2,21 @@
 
 import json
 import shutil
-import subprocess
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from importlib import import_module
+from threading import Barrier
 
 import pytest
 from checks.durability.backup import connect, value_of
-from harness.servers import RINGWISE
 from tests.admin.mock_s3 import mock_s3
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.admin.incremental import IncrementalUpload, Summary
 from ringwise.admin.object_store import ObjectStore
-from ringwise.cli import restore_tasks
+from ringwise.cli import cli, restore_tasks
 from ringwise.cli.older_restores import OlderCluster
 from ringwise.cli.restore_tasks import NewCluster, progress_text
 from ringwise.storage.backups import tasks
@@ -176,12 +176,22 @@ def test_two_commands_share_the_work(source, tmp_path):
         assert "second of four machines" in ringwise(*words, "--share", "3/2", code=2)
 
 
-def test_commands_that_run_at_once_all_succeed(source, tmp_path):
-    with running(tmp_path, 2) as new:
-        words = [RINGWISE, "restore", source / "backups", "--port", str(new.port), "--share"]
-        commands = [subprocess.Popen([*words, f"{number}/2"], stdout=subprocess.PIPE, text=True) for number in (1, 2)]
-        said = [each.communicate()[0] for each in commands]
-        assert [each.returncode for each in commands] == [0, 0] and any("hash tree equals" in each for each in said)
+def test_commands_that_finish_together_all_succeed(source, tmp_path, monkeypatch, capsys):
+    module, together = import_module("ringwise.cli.restore"), Barrier(2, timeout=60)
+    verify = module._verify
+
+    def verify_together(*arguments):
+        together.wait()
+        return verify(*arguments)
+
+    def restore(share):
+        words = ["restore", str(source / "backup.tar"), "--port", str(new.port), "--share", share]
+        return cli.main(words, standalone_mode=False)
+
+    monkeypatch.setattr(module, "_verify", verify_together)
+    with running(tmp_path, 2) as new, ThreadPoolExecutor() as pool:
+        assert list(pool.map(restore, ["1/2", "2/2"])) == [0, 0]
+        assert "hash tree equals" in capsys.readouterr().out
         expect_whole(new)
 
 

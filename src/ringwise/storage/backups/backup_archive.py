@@ -24,7 +24,9 @@ def add_file(stream: BinaryIO, snapshot: str, file: SnapshotFile, pieces: Iterab
     damaged.
     """
     entry = tarfile.TarInfo(f"{snapshot}/{file.name}")
-    entry.size, entry.mode, entry.mtime = file.size, 0o600, int(time.time())
+    entry.size = file.size
+    entry.mode = 0o600
+    entry.mtime = int(time.time())
     stream.write(entry.tobuf())
     stream.writelines(checked(file, pieces))
     stream.write(bytes(-file.size % tarfile.BLOCKSIZE))

@@ -47,8 +47,7 @@ class EngineFiles:
             sizes = {path: path.stat().st_size for path in snapshot.glob("*/*")}
         except (OSError, ValueError) as error:
             raise BackupUnusable(f"{snapshot} does not open: {error}") from error
-        sizes.update((path, size) for path, size in remote_sizes.items() if path.parent.parent == snapshot)
-        self.paths = list(sizes)
+        sizes.update(remote_sizes)
         self._btree = [path for path in sizes if path.parent.name == BTREE_DIRECTORY]
         self._tables = listed or []  # If the manifest is not understood, all its SSTables are always needed.
         self._runs = Levels(self._tables).runs
@@ -59,6 +58,11 @@ class EngineFiles:
         for table in self._tables:
             if sizes.get(self._path_of(table)) != table.size_bytes:
                 raise BackupUnusable(f"{self._path_of(table)} is missing, or has not the size that was saved")
+
+    @property
+    def paths(self) -> list[Path]:
+        """Returns the files that are needed to read all rows."""
+        return [*self._always, *map(self._path_of, self._tables), *self._btree]
 
     def needed_for(self, sections: Collection[bytes]) -> set[Path]:
         """Returns the files that are needed to read these sections."""

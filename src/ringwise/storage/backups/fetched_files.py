@@ -34,6 +34,7 @@ class FetchedFiles:
         self._uses: defaultdict[Path, list[int]] = defaultdict(list)  # These tasks will still need each file.
         self._holders: Counter[Path] = Counter()
         self._kept: dict[Path, Lock] = {}  # These files take room. The thread that fetches one has its lock.
+        self._is_stopped = False
 
     def expect(self, task: int, paths: Iterable[Path]) -> None:
         """Notes that a task will need these files. Tasks are numbered, and announced, in the order in which they begin."""
@@ -76,10 +77,17 @@ class FetchedFiles:
             try:
                 path.parent.mkdir(exist_ok=True)
                 with path.open("wb") as stream:
-                    stream.writelines(self._remote[path].pieces())
+                    for piece in self._remote[path].pieces():
+                        if self._is_stopped:
+                            raise InterruptedError("the restore has stopped")
+                        stream.write(piece)
             except BaseException:
                 path.unlink(missing_ok=True)
                 raise
+
+    def stop(self) -> None:
+        """Makes each fetch raise InterruptedError at its next piece, since one file may take hours."""
+        self._is_stopped = True
 
     def _make_room(self, wanted: Collection[Path]) -> bool:
         """Deletes files that no task holds, until the wanted ones fit. Returns whether they do."""

@@ -67,7 +67,9 @@ S = TypeVar("S", bound=Sequence[int])
 
 EVERY_SLOT = range(ALL_SLOTS)
 SLOTS_AT_ONCE = 512  # The tables of contents of so many slots are decoded at a time.
-_LATE, _PENDING = b"", b"?"  # These stand in the place of the node that has a copy.
+# The late writes and the pending changes are sources of rows, as the snapshots are. These are their names.
+_LATE = b""
+_PENDING = b"?"
 
 _PREFIX = slice(2, SECTION_BYTES)  # of a storage key
 _key_in = itemgetter(0)

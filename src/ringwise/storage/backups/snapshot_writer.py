@@ -18,7 +18,9 @@ from ringwise.storage.engine import FlushWriter, Pairs
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import FlushFailed, StorageError
 
-CACHE_BYTES, FILES_MAX = 8 * 1024 * 1024, 20  # These limit an engine that is only written.
+# These limit an engine that is only written.
+CACHE_BYTES = 8 * 1024 * 1024
+FILES_MAX = 20
 
 
 class SnapshotWriter:

@@ -5,14 +5,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, behind_pages, is_page, key_of, split_storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_page, key_of, split_storage_key
 from ringwise.core.data.record import CHECKSUM, ROWS_BODY_AT, is_intact
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.repair.merkle_tree import term
@@ -49,24 +49,19 @@ class Verification:
         engine: Engine,
         buckets: Container[bytes] | None = None,
         *,
-        reads_pages: bool = True,
         live: Container[bytes] | None = None,
-        rows_max: int = PAGE_ROWS_MAX,
     ) -> None:
         """Sets up the pass, which `pages` runs.
 
-        Only the rows with the prefixes in `buckets` count; None means all. With `reads_pages`, the pages of large collections
-        are checked, too, but only in the `live` buckets; None means all. After a FLUSHDB, pages may be purged before their
-        head.
+        Only the rows with the prefixes in `buckets` count; None means all. The pages of large collections are checked, too,
+        but only in the `live` buckets; None means all. After a FLUSHDB, pages may be purged before their head.
         """
         self.records = 0
         self.root = 0  # of the Merkle tree over all slots
         self.damage: list[str] = []
         self._engine = engine
         self._buckets = buckets
-        self._reads_pages = reads_pages
         self._live = live
-        self._rows_max = rows_max
         self._start = b""
         self._limit = 1
         self._entries = bytearray()
@@ -82,19 +77,14 @@ class Verification:
         """Returns the encoded table of contents of the rows so far: a hash for each bucket in each slot (contents.py)."""
         return bytes(self._entries) + self._last_entry()
 
-    def pages(self, ranges: Iterable[tuple[bytes, bytes]] = ((b"", _END),)) -> Iterator[list[StoredRow]]:
-        """Yields the intact rows in these ranges of storage keys as short lists, in ascending order.
+    def pages(self) -> Iterator[list[StoredRow]]:
+        """Yields the intact rows as short lists, in ascending order.
 
         Damaged rows are described in `damage` instead. A list may be empty, which lets the caller pause.
         """
-        for start, end in ranges:
-            self._start = start
-            yield from self._pages_until(end)
-
-    def _pages_until(self, end: bytes) -> Iterator[list[StoredRow]]:
-        while self._start < end:
+        while self._start < _END:
             try:
-                page = self._engine.scan(self._start, end, self._limit)
+                page = self._engine.scan(self._start, _END, self._limit)
             except ReadFailed as error:
                 if self._limit == 1:  # else the damage may be behind rows that can be read
                     self._note(str(error))
@@ -102,13 +92,11 @@ class Verification:
                 self._limit = 1
                 yield []
                 continue
-            self._start = max(self._start, page[-1][0]) + b"\0" if page else end
-            if page and not self._reads_pages and is_page(page[-1][0]):
-                self._start = max(self._start, behind_pages(page[-1][0]))
+            self._start = max(self._start, page[-1][0]) + b"\0" if page else _END
             is_large = sum([len(record) for _, record in page]) > PAGE_BYTES
-            self._limit = max(1, self._limit // 2) if is_large else min(self._rows_max, 2 * self._limit)
+            self._limit = max(1, self._limit // 2) if is_large else min(PAGE_ROWS_MAX, 2 * self._limit)
             rows = list(self._intact([row for row in page if not is_page(row[0])]))
-            for _, _, row_key, record in rows if self._reads_pages else ():
+            for _, _, row_key, record in rows:
                 if type(record) is not bytes:
                     yield from self._read_pages(row_key, record)
             yield rows
