@@ -39,11 +39,11 @@ ASKED_SLOTS = 2048  # These take the owner about a millisecond.
 
 
 class SlotProofs(NodeProtocol):
-    """Proves by Merkle roots that an owner has all the records of a slot that another node has left, so that this node may
-    drop the slot.
+    """Proves by Merkle roots that an owner has all the records that a node has of a slot which it has left. The node that has
+    left may then drop the slot.
 
-    It has both sides. As an owner, a node notes its root of a slot at the moment when another node leaves it, the *handover
-    root*, and tells its roots. The node that has left asks for them.
+    The class has both sides. As an owner, a node notes its root of a slot at the moment when another node leaves that slot,
+    the *handover root*, and tells its roots. The node that has left asks for them.
     """
 
     def __init__(self, shared: SharedState) -> None:

@@ -116,8 +116,8 @@ class Round(NodeProtocol):
         self._report.leave_out(peer, reason, slots)
 
     def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
-        """Notes that a peer lacks a key of a `memory` bucket, and evicts this node's copy once a quorum of owners lacks it.
-        They may have evicted a later write, and lost its hint (S7).
+        """Notes that a peer lacks a key of a `memory` bucket, and evicts this node's copy once a majority of the owners in
+        some data centre lacks it. These may have evicted a later write, and lost its hint (S7).
         """
         lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
         if self._topology.may_be_alone(key.slot, lacking):

@@ -183,7 +183,9 @@ class Blocked(ReplySink):
         return self.client.node.bucket
 
     def is_abandoned(self, index: int) -> bool:
-        """A try always runs to its end. If the client has left by then, `fill` puts back what the try has taken."""
+        """Returns False, because a try always runs to its end. If the client has left by then, `fill` puts back what the try
+        has taken.
+        """
         return False
 
     def note_read(self, size_bytes: int) -> None:
