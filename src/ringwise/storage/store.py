@@ -53,7 +53,7 @@ from ringwise.storage.pages.scrub import PageScrub
 from ringwise.storage.reclaim import DISK_BYTES_MIN, SpaceReclaimer
 from ringwise.storage.summaries import rows
 from ringwise.storage.summaries.catch_up import ReplayedRows
-from ringwise.storage.summaries.expired import MARK_BYTES
+from ringwise.storage.summaries.expired import NOTE_BYTES
 from ringwise.storage.summaries.scrub import Scrub
 from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 
@@ -74,7 +74,7 @@ GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 EXPIRY_ENTRY_BYTES = 150  # of memory, for an entry of the expiry index
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
 PAGES_SHARE = 0.5  # of the cache. Pages also get what records leave free, and records what pages do
-MARKS_SHARE = 0.25  # of the cache, at most, for the notes of expired keys
+EXPIRED_NOTES_SHARE = 0.25  # of the cache, at most, for the notes of expired keys
 REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being collected
 SUMMARY_BYTES = 12 * MEBIBYTE  # The summaries of one large bucket take so much. More come out of the cache.
 LARGE_RECORD_BYTES = 64 * 1024
@@ -194,7 +194,7 @@ class Store(Records, StoreLog):
         self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
 
-        self._summaries.expired.count_max = int(config.cache_bytes * MARKS_SHARE) // MARK_BYTES
+        self._summaries.expired.count_max = int(config.cache_bytes * EXPIRED_NOTES_SHARE) // NOTE_BYTES
         self._summaries.remains.bytes_max = int(config.cache_bytes * REMAINS_SHARE)
         head = rows.load(engine, self._summaries)
         self._summaries.expiry_index.now_ms = wall_of(self.stamp)
@@ -493,7 +493,8 @@ class Store(Records, StoreLog):
         `level` is not AMPLE, or after one has failed. `compaction_bytes` is the free space that a compaction needs if nothing
         was removed.
         """
-        if self.failed or self._flush is not None or self._flush_due or self._checkpoints.waiting:
+        is_flush_pending = self._flush is not None or self._flush_due or self._checkpoints.waiting
+        if self.failed or is_flush_pending:
             return
         removed = (self._removed, self._summaries.shrunk_bytes)
         missing_bytes = compaction_bytes - space.free_bytes

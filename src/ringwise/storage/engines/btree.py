@@ -206,11 +206,8 @@ class BtreeEngine:
         for key, record in records:
             changes.append((key, record and self._compress(key, record)))
             size += len(record)
-            if (
-                len(changes) >= TRANSACTION_ROWS
-                or size >= TRANSACTION_BYTES
-                or (not is_tiny and _is_scattered(changes))
-            ):
+            is_full = len(changes) >= TRANSACTION_ROWS or size >= TRANSACTION_BYTES
+            if is_full or (not is_tiny and _is_scattered(changes)):
                 self._commit(changes)
                 changes = []
                 size = 0

@@ -132,7 +132,10 @@ class LsmIterator:
             bounds.set_iterate_upper_bound(upto)
             bounds.fill_cache(False)  # type: ignore[call-arg]  # clients do not ask for all records of these blocks
             keys: Any = ahead.db.iter(bounds)
-        self._keys, self.key, self.value, self.next = keys, keys.key, keys.value, keys.next
+        self._keys = keys
+        self.key = keys.key
+        self.value = keys.value
+        self.next = keys.next
         self._bounds = bounds  # the iterator needs it, and does not keep it
         self._from = start
         self._upto = upto

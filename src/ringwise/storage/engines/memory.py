@@ -206,7 +206,8 @@ class MemoryEngine:
         ):
             if record and row_key[:BUCKET_BYTES] in self.unlogged and not is_linearizable(record):
                 present = self._peek(slot, row_key) or b""  # the log may lack the state that a change was made from
-                bases[at], records[at] = b"", encoded(present) if has_linearizable_flag(present) else b""
+                bases[at] = b""
+                records[at] = encoded(present) if has_linearizable_flag(present) else b""
         return encode_chunk(columns.slots, columns.row_keys, bases, records)
 
     @property

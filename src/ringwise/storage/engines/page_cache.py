@@ -50,7 +50,8 @@ class PageCacheWatch:
         is_quick = False
         try:
             yield
-            took_s, has_faults = perf_counter() - began_s, _faults() != before
+            took_s = perf_counter() - began_s
+            has_faults = _faults() != before
             is_quick = took_s <= LONG_CALL_S * (1 if has_faults else count)
             if is_quick:
                 self._long_calls = 0
@@ -68,7 +69,9 @@ class PageCacheWatch:
         if took_s < SLOW_S:
             self._long_reads = 0
             return
-        before, self._loop_faults, now_s = self._loop_faults, _faults(), perf_counter()
+        before = self._loop_faults
+        self._loop_faults = _faults()
+        now_s = perf_counter()
         self._long_reads = self._long_reads + 1 if took_s >= REMOTE_S else 0
         if self._loop_faults == before and self._long_reads < LONG_READS_MAX:
             return

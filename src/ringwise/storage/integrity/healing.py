@@ -90,12 +90,15 @@ class Healing:
             self._report_unhealed(damage.incurable)
         if self.holds_flushes:
             return
-        if damage.tables and not (is_flushing or self._checkpoints.running) and self._clock_ms() >= self._retry_ms:
+        is_engine_in_use = is_flushing or self._checkpoints.running
+        if damage.tables and not is_engine_in_use and self._clock_ms() >= self._retry_ms:
             self.holds_flushes = True
             self._worker.submit(self._engine.salvage, self._salvaged)
         elif damage.lost:
             if self._noticed != damage.losses:
-                self._noticed, self.to_refill, self._steps = damage.losses, [], self._prepare_refill()
+                self._noticed = damage.losses
+                self.to_refill = []
+                self._steps = self._prepare_refill()
             self.is_preparing = any(True for _ in self._steps)  # takes one step
 
     def _salvaged(self, error: BaseException | None) -> None:

@@ -23,10 +23,13 @@ _RECYCLED_TYPES = {5, 6, 7, 8, 11, 131}
 _TYPES = {(True, True): 1, (True, False): 2, (False, False): 3, (False, True): 4}  # by (begins, ends) an edit
 _NEXT_FILE_NUMBER, _DELETED_FILE, _NEW_FILE = 3, 6, 103
 _TAGS_OF_A_NUMBER = {2, 3, 4, 9, 10, 200, 203, 300}
-_COMPARATOR, _IGNORABLE_BIT = 1, 1 << 13  # This tag has a string, and so has each tag with this bit.
+_COMPARATOR = 1  # This tag has a string.
+_IGNORABLE_BIT = 1 << 13  # Each tag with this bit has a string.
 _END_OF_FIELDS, _EPOCH = 1, 13  # These are tags of the fields of a new file.
 _KEY_TRAILER_BYTES = 8  # RocksDB appends a sequence number and a type to each key.
-_CASTAGNOLI, _MASK_DELTA, _U32 = 0x82F63B78, 0xA282EAD8, 0xFFFFFFFF
+_CASTAGNOLI = 0x82F63B78  # the polynomial of CRC-32C
+_MASK_DELTA = 0xA282EAD8
+_U32 = 0xFFFFFFFF
 
 
 class _Listed(NamedTuple):

@@ -27,7 +27,7 @@ from xxhash import xxh3_64, xxh3_64_digest
 
 from ringwise.storage.errors import UnknownFormat
 
-MARK = b"RWL1"
+MAGIC = b"RWL1"
 HEADER_BYTES = 32
 SECTOR_BYTES = 512  # A disk writes so much as a whole. What it has not written reads as zeros.
 COPIED_BYTES_MAX = 2_048  # to copy so little takes less time than to hash it in two parts
@@ -73,7 +73,7 @@ class _TornEntry(NamedTuple):
 
 
 def header(payload: bytes, position: int, synced: int) -> bytes:
-    fields = _fields.pack(MARK, len(payload), position, synced)
+    fields = _fields.pack(MAGIC, len(payload), position, synced)
     if len(payload) <= COPIED_BYTES_MAX:
         return fields + xxh3_64_digest(fields + payload)
     checksum = xxh3_64(fields)
@@ -86,9 +86,9 @@ def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
 
     Bytes between or behind them are skipped. `position` is the one that the first entry is expected to have, if it is torn.
     """
-    # If the entry is valid with our mark, a bit of the mark has flipped.
-    if data.startswith(MARK[:3]) and MARK[3:] < data[3:4] <= b"9" and not _entry_at(MARK + data[4:], 0):
-        raise UnknownFormat(f"commit log file {name}", data[3] - ord("0"), MARK[3] - ord("0"))
+    # If the entry is valid with our magic bytes, a bit of them has flipped.
+    if data.startswith(MAGIC[:3]) and MAGIC[3:] < data[3:4] <= b"9" and not _entry_at(MAGIC + data[4:], 0):
+        raise UnknownFormat(f"commit log file {name}", data[3] - ord("0"), MAGIC[3] - ord("0"))
     offset = 0
     while entry := _entry_at(data, offset) or _entry_behind_gap(data, offset, position):
         yield entry
@@ -103,7 +103,7 @@ def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:
     skipped.
     """
     torn = _torn_entry_at(data, offset, position)
-    while (offset := data.find(MARK, offset + 1)) >= 0:
+    while (offset := data.find(MAGIC, offset + 1)) >= 0:
         while torn is not None and torn.size is not None and torn.offset + torn.size <= offset:
             torn = _torn_entry_at(data, torn.offset + torn.size, torn.position + torn.size)
         entry = _entry_at(data, offset)
@@ -119,8 +119,8 @@ def _torn_entry_at(data: bytes, offset: int, position: int) -> _TornEntry | None
     """
     if offset + HEADER_BYTES > len(data):
         return None
-    mark, length, its_position, _ = _fields.unpack_from(data, offset)
-    if (mark, its_position) == (MARK, position):
+    magic, length, its_position, _ = _fields.unpack_from(data, offset)
+    if (magic, its_position) == (MAGIC, position):
         return _TornEntry(offset, position, HEADER_BYTES + length)
     sectors = range(offset - offset % SECTOR_BYTES, offset + HEADER_BYTES, SECTOR_BYTES)
     is_lost = any(not any(data[max(offset, start) : start + SECTOR_BYTES]) for start in sectors)
@@ -129,7 +129,7 @@ def _torn_entry_at(data: bytes, offset: int, position: int) -> _TornEntry | None
 
 def _entry_at(data: bytes, offset: int) -> Entry | None:
     start = offset + HEADER_BYTES
-    if start > len(data) or not data.startswith(MARK, offset):
+    if start > len(data) or not data.startswith(MAGIC, offset):
         return None
     _, length, position, synced = _fields.unpack_from(data, offset)
     if start + length > len(data):

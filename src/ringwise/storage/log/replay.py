@@ -148,11 +148,7 @@ class Replay:
             if state is None:  # a flush or a purge was faster than the log
                 assert conversion.is_past_change(present, record), "the log lacks a change of a linearizable key"
                 return
-        elif (
-            is_memory_row(row_key)
-            and not (is_linearizable(present) or is_linearizable(record))
-            and (not record or (is_delta and not present))
-        ):
+        elif is_memory_row(row_key) and _was_evicted(present, record, is_delta):
             state = b""  # S7: the key was evicted, or written without the log
         else:
             state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
@@ -209,6 +205,16 @@ class Replay:
             raise _needed(row_key, error) from error
         record = self._engine.pages.opened(key, record)
         return record if is_intact(record) else None
+
+
+def _was_evicted(present: bytes, record: bytes, is_delta: bool) -> bool:
+    """Returns whether a logged record of a `memory` bucket leaves its key absent: it is empty, or a delta without a base.
+
+    A linearizable key is never evicted.
+    """
+    if is_linearizable(present) or is_linearizable(record):
+        return False
+    return not record or (is_delta and not present)
 
 
 def _needed(row_key: bytes, error: Exception) -> ReadFailed:

@@ -41,7 +41,9 @@ class DroppedRows:
 
     def hide(self, slots: bytes, ranges: Ranges) -> None:
         """Hides the rows of these slots whose prefixes are in the ranges, and no others."""
-        self.slots, self.ranges, self._is_void = slots, ranges, void_test(ranges)
+        self.slots = slots
+        self.ranges = ranges
+        self._is_void = void_test(ranges)
 
     def has(self, slot: int, row_key: bytes) -> bool:
         """Returns whether the row is hidden. Call it only while `slots` is not empty."""

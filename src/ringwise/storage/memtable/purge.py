@@ -174,7 +174,8 @@ class Purge:
     def _job_done(self, dropped_ranges: int | BaseException | None) -> None:
         self._working = False
         if isinstance(dropped_ranges, BaseException):
-            self._next_slot, self._rows.is_dropped = 0, True  # some may be dropped, and still take their space
+            self._next_slot = 0
+            self._rows.is_dropped = True  # Some rows may be deleted, and still take their space.
             self._due_ms = self._clock_ms() + self._pause_ms
             self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
             self._on_failed(dropped_ranges)

@@ -67,7 +67,10 @@ class SlotDrops:
         on_failed: Callable[[BaseException], None],
         clock_ms: Callable[[], float],
     ) -> None:
-        """`restart_reads` makes the reads and listings that are under way begin again."""
+        """Sets up the drops, and resumes the purge of a drop that a stop or a crash has interrupted.
+
+        `restart_reads` makes the reads and listings that are under way begin again.
+        """
         self._dropped = dropped
         self._summaries = summaries
         self._cache = cache
@@ -84,7 +87,7 @@ class SlotDrops:
         self._ended_ms = clock_ms()
         self._reclaiming_bytes = 0  # The present rewrite of the files gives these back.
         if dropped.slots:
-            self._begin_purge(self._forget_marks())
+            self._begin_purge(self._forget_notes())
 
     @property
     def is_active(self) -> bool:
@@ -113,7 +116,8 @@ class SlotDrops:
             return True
         purge.submit()
         if purge.ended:
-            self._purge, self._ended_ms = None, self._clock_ms()
+            self._purge = None
+            self._ended_ms = self._clock_ms()
             self._dropped.hide(b"", ())
             self._restart_reads()
         return False
@@ -243,7 +247,7 @@ class SlotDrops:
             slots=dropped.slots,
         )
 
-    def _forget_marks(self) -> Iterator[None]:
+    def _forget_notes(self) -> Iterator[None]:
         """Removes the hidden rows from the notes that tombstone collection keeps in memory, in short steps."""
         remains = self._summaries.remains
         has = self._dropped.has
@@ -260,7 +264,7 @@ class SlotDrops:
 
         A slot that was written since the drop is left to the scrub. No further flush begins before these steps have ended.
         """
-        yield from self._forget_marks()
+        yield from self._forget_notes()
         summaries = self._summaries
         is_hidden = self._dropped.has
         for slot in slots:

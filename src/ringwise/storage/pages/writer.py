@@ -223,7 +223,8 @@ class CollectionWriter(_PageWriter):
         if own is not None and own is not self._stored:
             # Other states have counted on from the same one, and no two heads may have the same generation.
             generation = structs.replace(generation, flushes=generation.flushes + position)
-            self._kept, free = set(), self._free_list.pages_of(own.prefix)
+            self._kept = set()
+            free = self._free_list.pages_of(own.prefix)
             for tree in trees:
                 self._take_below(tree.root, free)
         self._after = self._reader.snapshot(self._key, generation, roots)

@@ -66,7 +66,7 @@ class ReplayedRows:
         for slot, table in self._left:
             ready[slot] = 0
             for row_key in table if summaries.expired.count else ():
-                summaries.expired.mark(slot, row_key, None)
+                summaries.expired.note(slot, row_key, None)
 
     @property
     def is_done(self) -> bool:

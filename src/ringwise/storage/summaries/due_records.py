@@ -51,7 +51,7 @@ class Verdict(Struct, gc=False):
     due_ms: int
     checksum: bytes
     is_accepted: bool = False
-    marked_size: int | None = None  # the size for the note of an expired key; None if it needs no note
+    noted_size: int | None = None  # the size for the note of an expired key; None if it needs no note
     remains: Remains | None = None
     is_parked: bool = False
     may_be_reclaimed: bool = False
@@ -178,7 +178,7 @@ class DueRecords:
         if has_expired and stays:
             known = self._summaries.remains.by_row.get(row_key)
             counted = known.counted if known and known.record is record else counts.pack(row_key, record, life)
-            verdict.marked_size = counted >> counts.SIZE_AT
+            verdict.noted_size = counted >> counts.SIZE_AT
         if question.on_dead and (dead_ms := max(due_ms, life.ends_ms)) <= until_ms:
             if is_due and _is_dead(record, until_ms):
                 question.on_dead(row_key, record)
@@ -191,7 +191,7 @@ class DueRecords:
         verdict.is_accepted = bool(is_due) and (verdict.remains is not None or question.accepts(record))
         return verdict
 
-    def _mark(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
+    def _note_expired(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
         """Updates the notes of expired keys from the verdicts, for the records that have not changed since they were read.
 
         `is_flushed` says that a flush has ended meanwhile, which may hide a change. Returns (row key, 0) for each expired key
@@ -199,17 +199,17 @@ class DueRecords:
         """
         summaries = self._summaries
         if not summaries.expired.count:
-            verdicts = [each for each in verdicts if each.marked_size]
+            verdicts = [each for each in verdicts if each.noted_size]
         slots = [each.slot for each in verdicts]
         row_keys = [each.row_key for each in verdicts]
         summaries.settle_rows(row_keys)
         again = []
         for each, record in zip(verdicts, self._peek(slots, row_keys), strict=True):
             if record is None and is_flushed:
-                again += [(each.row_key, 0)] * bool(each.marked_size)
+                again += [(each.row_key, 0)] * bool(each.noted_size)
             elif record is None or record[:CHECKSUM_BYTES] == each.checksum:
                 is_counted = summaries.bucket_of(each.row_key[:BUCKET_BYTES]) is not None
-                summaries.expired.mark(each.slot, each.row_key, each.marked_size if is_counted else None)
+                summaries.expired.note(each.slot, each.row_key, each.noted_size if is_counted else None)
         return again
 
     def _answer(
@@ -225,8 +225,8 @@ class DueRecords:
             # Removed members have no due time of their own.
             return now_ms + (min(max(pause_ms, (now_ms - due_ms) // 2), PAUSES_MAX * pause_ms) if due_ms else pause_ms)
 
-        again = self._mark(verdicts, flushes != self._flushes())
-        if any(each.marked_size for each in verdicts):
+        again = self._note_expired(verdicts, flushes != self._flushes())
+        if any(each.noted_size for each in verdicts):
             self._summaries.expired.latest_ms = max(self._summaries.expired.latest_ms, now_ms)
         for each in verdicts:
             if each.is_parked:

@@ -21,7 +21,7 @@ from ringwise.storage.engine import SUMMARY_KEYS, Pairs
 
 KEYS = SUMMARY_KEYS + b"y\0\0\0"
 UNSIZED_KEYS = SUMMARY_KEYS + b"x\0\0\0"  # Releases up to 0.6.0 have stored these.
-NAME_BYTES, MARK_BYTES = 8, 12  # A note has the slot, six bytes of a hash, and then the size.
+NAME_BYTES, NOTE_BYTES = 8, 12  # A note has the slot, six bytes of a hash, and then the size.
 SIZE_MAX = (1 << 32) - 1
 # Further bits of that hash divide a bucket's notes into groups. Each is one byte string, and one row of the engine.
 GROUPS = 1_024
@@ -52,35 +52,35 @@ class ExpiredKeys:
     def count_in(self, prefix: bytes) -> int:
         return self._by_bucket[prefix]
 
-    def mark(self, slot: int, row_key: bytes, size: int | None) -> None:
+    def note(self, slot: int, row_key: bytes, size: int | None) -> None:
         """Notes a row as expired with this size, or removes its note if `size` is None. No new note is added beyond
         `count_max`.
         """
         hashed = xxh3_64_digest(row_key)
         prefix = row_key[:BUCKET_BYTES]
         name = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2)
-        mark = slot.to_bytes(2) + hashed[2:]
+        note_name = slot.to_bytes(2) + hashed[2:]
         group = self._groups.get(name, b"")
-        at = group.find(mark)
-        while at > 0 and at % MARK_BYTES:
-            at = group.find(mark, at + 1)
-        old = group[at : at + MARK_BYTES] if at >= 0 else b""
-        new = b"" if size is None else mark + min(size, SIZE_MAX).to_bytes(MARK_BYTES - NAME_BYTES)
+        at = group.find(note_name)
+        while at > 0 and at % NOTE_BYTES:
+            at = group.find(note_name, at + 1)
+        old = group[at : at + NOTE_BYTES] if at >= 0 else b""
+        new = b"" if size is None else note_name + min(size, SIZE_MAX).to_bytes(NOTE_BYTES - NAME_BYTES)
         if new == old or (not old and self.count >= self.count_max):
             return
-        self._groups[name] = group[:at] + new + group[at + MARK_BYTES :] if old else group + new
+        self._groups[name] = group[:at] + new + group[at + NOTE_BYTES :] if old else group + new
         self._changed.add(name)
         self._count(prefix, old, -1)
         self._count(prefix, new, 1)
 
-    def _count(self, prefix: bytes, marks: bytes, sign: int) -> None:
+    def _count(self, prefix: bytes, notes: bytes, sign: int) -> None:
         if prefix not in self._by_slot:
             self._by_slot[prefix] = Counter()
             self._bytes_by_slot[prefix] = Counter()
-        for slot, size in iter_unpack(">H6xI", marks):
+        for slot, size in iter_unpack(">H6xI", notes):
             self._by_slot[prefix][slot % ALL_SLOTS] += sign
             self._bytes_by_slot[prefix][slot % ALL_SLOTS] += sign * size
-        self.count += (change := sign * (len(marks) // MARK_BYTES))
+        self.count += (change := sign * (len(notes) // NOTE_BYTES))
         self._by_bucket[prefix] += change
 
     def clear(self, is_void: Callable[[bytes], bool]) -> None:
@@ -101,8 +101,8 @@ class ExpiredKeys:
             prefix = name[:BUCKET_BYTES]
             kept = bytearray()
             void = bytearray()
-            for slot, at in zip(iter_unpack(">H10x", group), range(0, len(group), MARK_BYTES), strict=True):
-                (void if is_void(slot[0] % ALL_SLOTS, prefix) else kept).extend(group[at : at + MARK_BYTES])
+            for slot, at in zip(iter_unpack(">H10x", group), range(0, len(group), NOTE_BYTES), strict=True):
+                (void if is_void(slot[0] % ALL_SLOTS, prefix) else kept).extend(group[at : at + NOTE_BYTES])
             if void:
                 self._groups[name] = bytes(kept)
                 self._changed.add(name)
@@ -112,7 +112,7 @@ class ExpiredKeys:
     def load(self, key: bytes, group: bytes) -> None:
         """Loads one group of notes from its row in the engine."""
         name = key[len(KEYS) :]
-        group = group[: len(group) // MARK_BYTES * MARK_BYTES]
+        group = group[: len(group) // NOTE_BYTES * NOTE_BYTES]
         self._groups[name] = group
         self._count(name[:BUCKET_BYTES], group, 1)
 
@@ -123,7 +123,7 @@ class ExpiredKeys:
         The notes get their sizes when their records are due again.
         """
         names = (group[at : at + NAME_BYTES] for at in range(0, len(group), NAME_BYTES))
-        self.load(key, b"".join(each.ljust(MARK_BYTES, b"\0") for each in names))
+        self.load(key, b"".join(each.ljust(NOTE_BYTES, b"\0") for each in names))
         self._unsized.append(key)
         self._changed.add(key[len(KEYS) :])
 

@@ -92,7 +92,8 @@ class Expiries:
         if self._is_reading:
             return
         if not self._due and self._next_row is None and until_ms // 1000 != self._second:
-            first, self._second = min(self._second + 1, until_ms // 1000), until_ms // 1000  # the clock may be set back
+            first = min(self._second + 1, until_ms // 1000)  # the clock may be set back
+            self._second = until_ms // 1000
             first = 0 if self._reads_past else first
             self._reads_past = False
             self._expiry_index.kept_from = first

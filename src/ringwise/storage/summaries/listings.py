@@ -129,7 +129,8 @@ class Listings:
     def _begin(self, listing: Listing) -> None:
         self._summaries.folded = set()
         listing.tries += 1
-        listing.live, listing.flushes = self._summaries.live, self._flushes()
+        listing.live = self._summaries.live
+        listing.flushes = self._flushes()
         listed = partial(self._read_records, listing)
         if listing.tries > TRIES_MAX or not self._walks.rows(
             listing.live, listing.start, listing.end, listing.limit, listing.wanted, listed

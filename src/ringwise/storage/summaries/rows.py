@@ -45,7 +45,7 @@ class Head(msgspec.Struct, array_like=True):
     has_void: bool = False  # the engine may have rows of flushed buckets, which are in no summary any more
     counts_row_keys: bool = False  # The sizes include the row keys. In releases up to 0.5.0 they did not.
     # All noted keys had expired by then. Releases up to 0.6.0 leave it out, and count the sizes of tombstones.
-    marked_ms: int | None = None
+    noted_ms: int | None = None
 
 
 class FrozenSummaries:
@@ -65,7 +65,7 @@ class FrozenSummaries:
             unknown=bytes(summaries.unknown.rstrip(b"\0")),
             has_void=1 in summaries.void.slots,
             counts_row_keys=True,
-            marked_ms=summaries.expired.latest_ms,
+            noted_ms=summaries.expired.latest_ms,
         )
         for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.entries]:
             summaries.tree.include(prefix, None)
@@ -109,11 +109,11 @@ def load(engine: Engine, summaries: Summaries) -> Head:
             summaries.expired.load(*row)
         heads = engine.summaries(_HEAD_KEY, _HEAD_KEY + b"\0", 1)
         head = msgspec.msgpack.decode(heads[0][1], type=Head) if heads else Head()
-        if head.marked_ms is None:  # An earlier release has flushed last, and has not kept these notes up to date.
+        if head.noted_ms is None:  # An earlier release has flushed last, and has not kept these notes up to date.
             summaries.expired.clear(lambda _: True)
         for row in _rows(engine, expired.UNSIZED_KEYS):
             summaries.expired.load_unsized(*row)
-        summaries.expired.latest_ms = head.marked_ms or 0
+        summaries.expired.latest_ms = head.noted_ms or 0
         summaries.expiry_index.is_parking = summaries.parked.find_first()
         is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
@@ -124,7 +124,7 @@ def load(engine: Engine, summaries: Summaries) -> Head:
         summaries.expired.clear(lambda _: True)
     if head.has_void:
         summaries.void.add_unknown()
-    if not head.counts_row_keys or head.marked_ms is None:  # a whole pass of the scrub is due, which corrects the sizes
+    if not head.counts_row_keys or head.noted_ms is None:  # a whole pass of the scrub is due, which corrects the sizes
         head.scrub_slot = head.scrubbed_ms = 0
     return head
 

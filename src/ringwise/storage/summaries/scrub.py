@@ -76,9 +76,9 @@ class Scrub:
 
     @property
     def is_running(self) -> bool:
-        return (self._is_pass_due() and self._account.may_work) or self._summaries.unknown.find(
-            1, self._unreadable_upto
-        ) >= 0
+        if self._is_pass_due() and self._account.may_work:
+            return True
+        return self._summaries.unknown.find(1, self._unreadable_upto) >= 0
 
     def set_time(self, wall_ms: int) -> None:
         self._is_wanted |= wall_ms < self._wall_ms - SET_BACK_MS
@@ -106,7 +106,8 @@ class Scrub:
         (slot, done) = divmod(summaries.scrubbed_upto, 1 << POSITION_BITS)
         first_unknown = unknown.find(1, self._unreadable_upto)
         self._account.extra = URGENT if first_unknown >= 0 else 0.0
-        if not ((done or first_unknown >= 0 or self._is_pass_due()) and self._account.may_work):
+        has_work = done or first_unknown >= 0 or self._is_pass_due()
+        if not (has_work and self._account.may_work):
             return
         if not done:
             slot = self._slot if first_unknown < 0 else first_unknown
@@ -130,7 +131,7 @@ class Scrub:
         self._listings.add(listing)
 
     def _is_pass_due(self) -> bool:
-        """Returns whether a pass is under way or should begin. It never does before the time of the wall clock is known.
+        """Returns whether a pass is under way or should begin. No pass is due until `set_time` has told the time.
 
         A pass is also due if the last one has ended far in the future, by a clock that was wrong.
         """
@@ -202,7 +203,8 @@ class Scrub:
         summaries.scrubbed = {}
         summaries.scrubbed_upto = 0
         if summaries.unknown[slot]:
-            self._unreadable_upto, self._again_ms = slot + 1, self._clock_ms() + UNREADABLE_AGAIN_MS
+            self._unreadable_upto = slot + 1
+            self._again_ms = self._clock_ms() + UNREADABLE_AGAIN_MS
         self._pass_on(slot, slot + 1)
 
     def _pass_on(self, first: int, end: int) -> None:

@@ -48,7 +48,7 @@ from ringwise.core.local.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.repair.merkle_tree import ALL_LEAVES, HASH_SHIFT, MerkleTree
 from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
-from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
+from ringwise.storage.summaries.expired import NOTE_BYTES, ExpiredKeys
 from ringwise.storage.summaries.expiry_index import KeyExpiryIndex
 from ringwise.storage.summaries.remains import KnownRemains
 
@@ -225,7 +225,7 @@ class Summaries:
 
     @property
     def memory_bytes(self) -> int:
-        return sum(bucket.memory_bytes for bucket in self.buckets.values()) + MARK_BYTES * self.expired.count
+        return sum(bucket.memory_bytes for bucket in self.buckets.values()) + NOTE_BYTES * self.expired.count
 
     def flushed(self) -> None:
         """Notes that the running flush has stored the frozen summaries in the engine."""
@@ -262,7 +262,8 @@ class Summaries:
         total = counts.unpack(bucket.total if bucket else 0)
         dead = total.records - total.keys + self.expired.count_in(prefix)
         is_set_back = self.expiry_index.now_ms < self.expired.latest_ms  # Noted keys may be alive again by this clock.
-        if bucket is None or dead <= max(limit, total.records // 2) or is_set_back or is_memory_row(prefix):
+        is_mostly_dead = dead > max(limit, total.records // 2)
+        if bucket is None or not is_mostly_dead or is_set_back or is_memory_row(prefix):
             return bytearray(), end, {}
         slots = self.tree.ready.translate(b"\1" + bytes(255))
         (first, last) = slots_of_range(start, end)
@@ -304,7 +305,8 @@ class Summaries:
         allowed = int(passed_s * SETTLED_PER_S)
         is_idle = self._is_idle(now_ms)
         if allowed and (is_idle or passed_s >= GATHER_S or len(self.written_row_keys) >= SETTLE_RUN):
-            self._settled_ms, due = now_ms, ceil(len(self._unsettled) * passed_s / WAIT_S)
+            self._settled_ms = now_ms
+            due = ceil(len(self._unsettled) * passed_s / WAIT_S)
             self.settle(SETTLE_RUN if is_idle else min(allowed, due, SETTLE_RUN))
         return allowed > 0
 
@@ -401,7 +403,7 @@ class Summaries:
                     self.shrunk_bytes += remains.counted >> SIZE_AT
                     gone.append(row_key)
                     if self.expired.count:
-                        self.expired.mark(slot, row_key, None)
+                        self.expired.note(slot, row_key, None)
                 else:
                     life = lifetime(before) if type(before) is bytes else self._lifetime_or_guess(slot, before)
                     unsettled[row_key] = (
@@ -472,7 +474,7 @@ class Summaries:
         if self.note_expiry is not None:
             self.note_expiry(row_key, due_ms, life)
         if self.expired.count:
-            self.expired.mark(slot, row_key, None)
+            self.expired.note(slot, row_key, None)
         if slot == self.scrubbed_upto >> POSITION_BITS:
             self._add_scrubbed(slot, row_key, SlotSummary(0, 0, change))
         return len(record)

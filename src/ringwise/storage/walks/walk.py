@@ -452,7 +452,8 @@ def walk_engine(
         if not group or not stored.startswith(group):
             if not slot or not stored.startswith(slot):
                 number = int.from_bytes(stored[:2], "big")
-                if (slot or jumps) and (upto < end or len(found) >= limit or read >= bytes_max or jumps > JUMPS_MAX):
+                is_page_full = upto < end or len(found) >= limit or read >= bytes_max or jumps > JUMPS_MAX
+                if is_page_full and (slot or jumps):
                     upto = min(upto, number << POSITION_BITS)
                     break
                 if wanted and not wanted[number]:
