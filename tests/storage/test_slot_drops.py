@@ -385,3 +385,12 @@ def test_the_space_of_the_sstables_comes_back(tmp_path):
             store.background(100.0)
             worker.drain()
         assert 500_000 < engine.table_bytes < 550_000
+
+
+def test_the_hidden_rows_of_a_dropped_slot_are_not_read_in_bulk():
+    donor = Donor()
+    donor.drop()
+    donor.until(lambda: donor.approved)
+    assert donor.store.read_rows([SLOT], b"") is None
+    donor.finish()
+    assert not any(donor.store.read_rows([SLOT], b""))

@@ -394,8 +394,10 @@ class Records:
         """Returns an iterator over the records of these slots from the storage key `start` on, which a worker has to advance.
 
         If the slots have ingested rows that are not flushed, it requests their flush, and returns None. The caller then asks
-        again later.
+        again later. It also returns None while the rows of a dropped slot among them are being purged.
         """
+        if self._dropped.slots and any(map(self._dropped.slots.__getitem__, slots)):
+            return None
         if not self._ingested.slots.isdisjoint(slots):
             self._ingested.is_awaited = True
             return None
