@@ -42,9 +42,9 @@ def test_a_check_keeps_its_group_from_being_forgotten_and_leaves_no_trace():
     agreement = scene.agreement(has_grants=False)
     scene.play("disk b failed")
     assert scene.check(agreement) == Promise(b"", (), False)
-    assert GROUP in scene.acceptor.looking
+    assert GROUP in scene.acceptor.being_checked
     scene.end(agreement, is_stored=True)
-    assert not scene.acceptor.looking and not scene.acceptor.groups and not scene.sent("a>b", Settled)
+    assert not scene.acceptor.being_checked and not scene.acceptor.groups and not scene.sent("a>b", Settled)
 
 
 @pytest.mark.parametrize("voter", "bc")

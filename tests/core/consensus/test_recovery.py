@@ -125,7 +125,7 @@ def test_the_group_of_a_slot_that_the_node_does_not_store_is_forgotten_at_once()
 
 def test_the_row_of_a_busy_group_drops_its_settled_changes_and_keeps_pending_ones():
     owner = Owner()
-    owner.votes.looking = {NAME}
+    owner.votes.being_checked = {NAME}
 
     def has_changes_after(ms):
         owner.command("tick", ms)

@@ -91,7 +91,7 @@ class Agreement:
         """
         assert self.phase is NEW, "a read-only check has no ballot"
         self.phase = CHECKING
-        self._acceptor.looking.add(self._queue.row_key)
+        self._acceptor.being_checked.add(self._queue.row_key)
         self._wait_for_old_votes()
         round_, question = self._ask_for_promises(row_keys, checksums, True, b"")
         own = self._acceptor.votes_on(self._queue.row_key, self.scope)  # It counts as it is now; see `prepare`.
@@ -290,7 +290,7 @@ class Agreement:
         assert phase is not ENDED
         queue = self._queue
         if phase is CHECKING:
-            self._acceptor.looking.discard(queue.row_key)
+            self._acceptor.being_checked.discard(queue.row_key)
             return
         is_untouched = self._is_clear and not self._is_sent
         is_settled = (is_stored and self.may_accept) if self.has_doubt else (is_stored or is_untouched)

@@ -156,7 +156,7 @@ class Settling(NodeProtocol):
             is_void = is_gone and not is_held
             is_over = group.used_ms <= over_ms and name not in self._granter.names
             is_idle = is_over and group.used_ms <= idle_ms
-            is_used = acceptor.is_open(name) or name in acceptor.looking or group.settled_ms >= checked_ms
+            is_used = acceptor.is_open(name) or name in acceptor.being_checked or group.settled_ms >= checked_ms
             if is_void or (not is_used and (group.is_known or (is_over and not group.must_tell))):
                 assert is_void or group.standing is SETTLED, "an open step is never forgotten"
                 acceptor.forget(group)

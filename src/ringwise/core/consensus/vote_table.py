@@ -122,7 +122,7 @@ class VoteTable(NodeProtocol):
         self.logged_ms: dict[bytes, float] = {}
         self._open: set[bytes] = set()  # the names of the groups with an open step
         # The names of the groups on which this node runs a read-only check. It forgets none of them meanwhile.
-        self.looking: set[bytes] = set()
+        self.being_checked: set[bytes] = set()
         # Transactions check groups since these times, the oldest first. No group that was used since is forgotten.
         self.checks: dict[object, float] = {}
         granter.open_groups = _AllNames()  # until the rows are loaded
@@ -432,7 +432,7 @@ class VoteTable(NodeProtocol):
         own.
         """
         # hot path
-        for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.granter.names)):
+        for name in sorted((vote.groups.keys() & self.being_checked) | (vote.groups.keys() & self.granter.names)):
             self._copy_settled(name)
         self._floor = max(self._floor, vote.proposal.ballot)
         self.joint.drop(vote)

@@ -22,7 +22,7 @@ class Sample(NamedTuple):
     """What one owner has counted of one bucket, in the slots that belong to one set of owners."""
 
     counts: Counts = Counts()
-    expired: int = 0  # of these keys. Each owner marks them in its own time, so they are not compared
+    expired: int = 0  # of these keys. Each owner notes them in its own time, so they are not compared
     root: int = 0
 
     @property
@@ -52,11 +52,11 @@ def samples_of(
 
     All arguments are by slot. Sets without records are left out. A `memory` bucket may have no roots.
     """
-    marks, marked_bytes, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
+    expired_keys, bytes_of_expired, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {
         number: Sample(
-            unpack(sum(counted) - (sum(marked_bytes[number]) << SIZE_AT)),
-            sum(marks[number]),
+            unpack(sum(counted) - (sum(bytes_of_expired[number]) << SIZE_AT)),
+            sum(expired_keys[number]),
             reduce(xor, hashes[number], 0),
         )
         for number, counted in _by_set(packed, owner_set).items()
