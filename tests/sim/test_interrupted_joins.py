@@ -6,7 +6,7 @@ import pytest
 from tests.sim.day import Caller, Day
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.keys import key_of
+from ringwise.core.data.keys import is_memory_row, key_of
 from ringwise.core.repair.bootstrap import FLUSHED_FROM, Bootstrap
 from ringwise.sim.checks.anti_entropy import live_records
 from ringwise.sim.small_ring import small_ring
@@ -130,3 +130,29 @@ def test_an_owner_that_answers_before_its_flush_is_found(monkeypatch):
 def test_an_owner_that_answers_before_it_has_stored_its_collections_is_found(monkeypatch):
     monkeypatch.setattr(Bootstrap, "_has_enough", lambda copy: all(map(copy._is_copied, copy.slots)))
     assert interrupted_join("rows are in memory", "new owner", is_refill=False)
+
+
+@pytest.mark.parametrize("holders", [1, 2])
+def test_a_new_owner_keeps_a_cached_key_only_if_a_majority_has_it(holders):
+    """The owner that leaves is dead, so the new one copies from both others. These may have evicted different keys."""
+    day = Day(nodes=4)
+    first, *_, dead = day.machines
+    assert day.call(first, "FLUSHDB") == b"OK"
+    assert not isinstance(day.call(first, "RW.BUCKET", "SET", "0", "ENGINE", "memory"), Exception)
+    day.settle()
+    keys = [f"cached:{number}" for number in range(20)]
+    assert {day.call(first, "RW.AT", "all", "SET", key, "v") for key in keys} == {b"OK"}
+    moving = cached_records(dead)
+    for row_key in moving if holders == 1 else ():
+        node = next(each.node for each in day.machines if row_key in cached_records(each))
+        node.eviction.evict(slot_of_row(row_key), row_key, node.store.find(slot_of_row(row_key), row_key))
+    leaving = dead.node.id
+    day.ask(first, lambda then: first.node.set_weight(dead.name, 0.0, then))
+    day.lose(dead)
+    day.until(lambda: not any(leaving in first.node.topology.serving[slot_of_row(each)] for each in moving))
+    copies = {sum(row_key in cached_records(each) for each in day.machines[:3]) for row_key in moving}
+    assert copies == {1 if holders == 1 else 3}
+
+
+def cached_records(machine):
+    return [row_key for row_key in live_records(machine) if is_memory_row(row_key)]

@@ -32,9 +32,11 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.jobs.job import never
+from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.donor import RETRY_MS, CopyContext, Donor
+from ringwise.core.repair.doubtful_copies import DoubtfulCopies
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.pauses import Pace
 from ringwise.core.timers import SOON
@@ -53,7 +55,7 @@ class Bootstrap(NodeProtocol):
     the topology has such slots.
     """
 
-    def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp) -> None:
+    def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp, eviction: Eviction) -> None:
         super().__init__(shared)
         self.donors: dict[NodeId, Donor] = {}
         self.received = 0  # keys, since the start of the node
@@ -68,7 +70,10 @@ class Bootstrap(NodeProtocol):
         self.job = shared.jobs.plan(self._plan, holds_records=never)
         self.timer = self.job.timer
         pace = Pace(shared, self._keys_per_s)
-        self._context = CopyContext(self.job, responder, catch_up, pace, self._count, self._report_unreadable)
+        self._doubtful = DoubtfulCopies(shared, self.job, eviction)
+        self._context = CopyContext(
+            self.job, responder, catch_up, pace, self._doubtful, self._count, self._report_unreadable
+        )
 
     def _keys_per_s(self) -> int:
         document = self._topology.document
@@ -163,6 +168,7 @@ class Bootstrap(NodeProtocol):
     def _copy(self) -> None:
         self.donors = {}
         self._synced_from = None
+        self._doubtful.clear()
         while self._store.is_dropping:  # The slots may have come back before their old rows are gone.
             self.job.sleep(RETRY_MS)
         round_slots = ROUND_SLOTS_FIRST
@@ -174,10 +180,12 @@ class Bootstrap(NodeProtocol):
             ]
             if donors and self._store.ingested_share < FLUSHED_FROM:
                 round_slots = self._copy_round(donors, round_slots)
+                self._doubtful.evict(min(each.copied_until for each in donors))
             elif not self._store_collections():
                 self._store.flush_taken()
                 waits_for_flush = donors or self._has_staged_collections()
                 self.job.pause(SOON if waits_for_flush and not self._store.failed else self._now.now_ms + RETRY_MS)
+        self._doubtful.evict(ALL_SLOTS)
         while self._journal.entries or self._store.failed:
             self.job.pause(self._now.now_ms + RETRY_MS if self._store.failed else SOON)
         position = self._store.position

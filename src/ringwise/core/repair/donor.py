@@ -30,6 +30,7 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import GetRows, NodeId, RowsReply
 from ringwise.core.repair.comparison import DifferingKey
+from ringwise.core.repair.doubtful_copies import DoubtfulCopies
 from ringwise.core.repair.hash_responder import BULK_FRAMES, HashResponder
 from ringwise.core.repair.intake import Intake
 from ringwise.core.repair.older_donors import ask_older_donor
@@ -54,6 +55,7 @@ class CopyContext(NamedTuple):
     responder: HashResponder
     catch_up: CatchUp
     pace: Pace
+    doubtful: DoubtfulCopies
     count_received: Callable[[int, int], None]  # It gets the number and the size of records that this node has lacked.
     report_unreadable: Callable[[], None]
 
@@ -99,6 +101,11 @@ class Donor(NodeProtocol):
         """Returns the first slot that is still to be copied, or ALL_SLOTS."""
         slot = self._wanted.find(1, int.from_bytes(self._start[:2]))
         return ALL_SLOTS if slot < 0 else slot
+
+    @property
+    def copied_until(self) -> int:
+        """Returns a slot below which this node has stored all rows of the donor, apart from staged collections."""
+        return 0 if self._differing or self._failed else self.next_slot
 
     @property
     def left(self) -> int:
@@ -225,6 +232,7 @@ class Donor(NodeProtocol):
             return
         others = iter(self._ingest(remote, batch).others.items())
         while records := dict(islice(others, MERGED_AT_ONCE)):
+            self._context.doubtful.note(self.peer, records)
             for row_key in [row_key for row_key, record in records.items() if is_only_checksum(record)]:
                 self.fetch_later(row_key, records.pop(row_key))
             for row_key, record, state in self._intake.merge(records):
