@@ -6,6 +6,8 @@ PYTHON ?=
 VENV   := .venv
 BIN    := $(VENV)/bin
 SEEDS  ?= 200
+SITE_TOOLS := build/site-tools
+MERMAID := 12.4.0
 # The hash of a commit chooses the share of the long tests that `make test-slow` runs.
 ROTATION ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null || echo 0)
 INSTALL := $(BIN)/python scripts/install.py
@@ -23,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues telegraf-check redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs site setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues telegraf-check redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -61,6 +63,7 @@ help:
 	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian (about ten minutes)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
 	@echo "make docs     writes the pages of commands, options and metrics from the code"
+	@echo "make site     builds the manual as a site with search in build/site, and fails on a broken link; needs npm"
 	@echo "make spread   how evenly keys are placed  make lint            lint and types alone"
 
 setup: $(VENV)/.setup
@@ -233,6 +236,26 @@ sim: setup
 docs: setup
 	$(BIN)/python -m scripts.generate_reference
 
+$(SITE_TOOLS)/bin/python:
+	@scripts/make-venv $(SITE_TOOLS) $(PYTHON)
+
+$(SITE_TOOLS)/.setup: constraints.txt | $(SITE_TOOLS)/bin/python
+	@$(SITE_TOOLS)/bin/python scripts/install.py sphinx myst-parser furo
+	@touch $@
+
+$(SITE_TOOLS)/mermaid-$(MERMAID).tgz: | $(SITE_TOOLS)/bin/python
+	@scripts/debian-packages nodejs npm
+	cd $(SITE_TOOLS) && npm pack --silent mermaid@$(MERMAID)
+	mkdir -p $(SITE_TOOLS)/static
+	tar -xzf $@ -C $(SITE_TOOLS)/static --strip-components 2 package/dist/mermaid.min.js
+
+# Sphinx checks only the pages that it reads, so each build begins anew.
+site: PAGES = .
+site: SITE = build/site
+site: $(SITE_TOOLS)/.setup $(SITE_TOOLS)/mermaid-$(MERMAID).tgz
+	$(SITE_TOOLS)/bin/sphinx-build --quiet --fresh-env --fail-on-warning --conf-dir scripts/site $(PAGES) $(SITE)
+	@echo "Open $(SITE)/index.html"
+
 spread: setup
 	$(BIN)/python -m bench.spread
 
@@ -240,4 +263,4 @@ mutants: $(VENV)/.test
 	nice -n 15 $(BIN)/python -m checks.mutation.mutants
 
 clean:
-	rm -rf $(VENV) .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(SITE_TOOLS) build/site .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis
