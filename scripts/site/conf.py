@@ -36,7 +36,7 @@ def toctree(pages: list[str], caption: str = "") -> str:
     return "\n".join(["", "```{toctree}", *options, *dict.fromkeys(pages), "```", ""])
 
 
-def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
+def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
     """Adds the sidebar's entries to the two pages that list other pages."""
     if page == root_doc:
         _, *parts = PART.split(source[0].partition("## Read on")[2])
@@ -48,7 +48,7 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
         source[0] = "---\norphan: true\n---\n" + source[0]  # only links lead to these
 
 
-def draw_diagrams(app: Sphinx, page: str, template: str, context: dict[str, str], tree: object) -> None:
+def draw_diagrams(app: Sphinx, _page: str, _template: str, context: dict[str, str], _tree: object) -> None:
     """Loads Mermaid, which is large, on the pages that have a diagram."""
     if "highlight-mermaid" in context.get("body", ""):
         app.add_js_file("mermaid.min.js")
