@@ -118,3 +118,17 @@ def test_a_set_that_an_update_has_replaced_succeeds_although_disks_are_slow(hidd
     told = [reply for line in (*lines, ("tick", 100)) for reply in scene.command(*line)]
     assert sorted(told) == ["a< 1", "a< OK", "d< OK"]
     assert scene.command("a>", "RW.AT all GET k") == ["a< nil"]
+
+
+@pytest.mark.found_a_bug  # seed 950090 of --mixed
+def test_a_set_that_a_later_set_has_replaced_succeeds_beside_an_update(monkeypatch):
+    """A second SET hides the first one at most owners. A third one is above both, and still under way at the first one's node."""
+    monkeypatch.setattr(Scene, "first_buckets", (BucketRules(n=5),))
+    monkeypatch.setattr(Scene, "owner_count", 5)
+    scene = Scene(5, FAST)
+    lines = [("hold", "a>cde"), ("a>", "SET k first"), ("tick", 10), ("d>", "SET k second")]
+    lines += [("hold", "cde>a"), ("deliver", "a>cde"), ("hold", "a>*"), ("a>", "SET k third"), ("a>", "GETSET k step")]
+    lines += [("deliver", "cde>a"), ("tick", 40), ("deliver",), ("tick", 300)]
+    told = [reply for line in lines for reply in scene.command(*line)]
+    assert sorted(told) == ["a< OK", "a< OK", "a< third", "d< OK"]
+    assert scene.command("a>", "RW.AT all GET k") == ["a< step"]

@@ -83,7 +83,13 @@ class ShadowedWrites(NodeProtocol):
         local = self._store.find(batch.slots[position], row_key)
         if not (local and version and self._is_replaced(batch, position)):
             return True
-        return find_replacement(head_of(local), version, partial(self._find_write, batch, row_key)) is not None
+        find_write = partial(self._find_write, batch, row_key)
+        replacement = find_replacement(head_of(local), version, find_write)
+        if replacement is None:
+            return False
+        issued = find_write(replacement.dot)
+        # The SET takes its place right before a later SET that the greater stamp cannot hide, whatever updates have read.
+        return not (issued is not None and issued.blind and replacement.stamp > batch.greater_stamps[position])
 
     def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
         """Waits for the updates of the key that are under way, and then writes the hidden SET again.
