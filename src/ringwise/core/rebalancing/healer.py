@@ -68,7 +68,8 @@ class Healer(NodeProtocol):
             return False
         view = document.epoch, [node for node in self._topology.members if not self._peers.is_up(node)]
         if view != self._refill_view:  # Each Hello asks.
-            self._refill_view, self._can_refill = view, can_refill(document, view[1])
+            self._can_refill = can_refill(document, view[1])
+            self._refill_view = view
         return self._can_refill
 
     def receive(self, link: Link, report: Absence) -> None:

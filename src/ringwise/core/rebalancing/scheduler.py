@@ -116,7 +116,8 @@ class Rebalancing(NodeProtocol):
         self._report_survivors(document)
         if document.settled and document.epoch != self._epoch:
             pause_ms = self._config.step_pause_ms * self._rng.uniform(1, 2)  # nodes rarely propose at the same time
-            self._epoch, self._rest_ms = document.epoch, self._now.now_ms + pause_ms
+            self._epoch = document.epoch
+            self._rest_ms = self._now.now_ms + pause_ms
         if (step := self._next_step(document)) is not None:
             self._tell(document, step)
             if self._now.now_ms >= self._rest_ms + self._yields_ms(document):

@@ -66,7 +66,8 @@ class Round(NodeProtocol):
         self.is_requested = report is not None
         self.current: PeerRepair | None = None
         self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
-        me, bootstrapping = self._peers.me, self._topology.bootstrapping  # these get their data in another way (T4)
+        me = self._peers.me
+        bootstrapping = self._topology.bootstrapping  # These nodes get their data in another way (T4).
         peers = self._topology.members.keys() - {me}
         self.waiting = [] if me in bootstrapping else sorted(peers - bootstrapping)
         self.peer_count = len(self.waiting)
@@ -119,7 +120,8 @@ class Round(NodeProtocol):
         """Notes that a peer lacks a key of a `memory` bucket, and evicts this node's copy once a majority of the owners in
         some data centre lacks it. These may have evicted a later write, and lost its hint (S7).
         """
-        lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
+        lacking = (*self._lacking.get(key.local, ()), peer)
+        self._lacking[key.local] = lacking
         if self._topology.may_be_alone(key.slot, lacking):
             record = self._store.find(key.slot, key.row_key)
             if record and record[:DIGEST_BYTES] == key.local and not is_linearizable(record):
@@ -135,7 +137,8 @@ class PeerRepair(NodeProtocol):
         self._repair = repair
         self._round = round_
         self._tally = repair.tally
-        self._epoch, self._before = self._topology.epoch, (self._store.written, repair.tally.exchanged)
+        self._epoch = self._topology.epoch
+        self._before = self._store.written, repair.tally.exchanged
         self._remote = SyncPeer(shared, repair.job, peer, self._obstacle, repair.tally)
         intake = Intake(shared, repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
         self._pace = Pace(shared, self._keys_per_s)
@@ -279,7 +282,8 @@ class AntiEntropy(NodeProtocol):
         self.tally.rounds += 1
         self.round = self._due_ms = None
         if self.report is not None and not self.report.is_over:
-            self.report.is_over, self.report.tally = True, self.tally.since(self.report.before)
+            self.report.is_over = True
+            self.report.tally = self.tally.since(self.report.before)
 
     def catches_up(self, peer: NodeId, position: int) -> bool:
         """Notes that a peer lacks many records from this position on, and returns whether it can be expected to copy them by

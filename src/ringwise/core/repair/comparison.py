@@ -67,7 +67,8 @@ class Comparison(NodeProtocol):
         `caches`, it compares only the rows of `memory` buckets (S7).
         """
         while keys:
-            yield (found := self.page(keys, caches))
+            found = self.page(keys, caches)
+            yield found
             keys = keys.behind(found.upto)
 
     def parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:

@@ -218,7 +218,8 @@ class BucketTree:
 
     def set_hashes(self, entry: int, packed_leaves: int, root: int) -> None:
         """Replaces the leaves and the root of an entry."""
-        self.root_hashes[entry], last = root, max(0, packed_leaves.bit_length() - 1) // 64
+        self.root_hashes[entry] = root
+        last = max(0, packed_leaves.bit_length() - 1) // 64
         if packed_leaves == root << 64 * last:
             self._set_leaves(entry, ALL_LEAVES[last : last + 1], None)
             return

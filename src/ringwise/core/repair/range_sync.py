@@ -192,7 +192,8 @@ class RangeSync(NodeProtocol):
             gained = self._intake.gained - gained
             listed = len(page.row_keys)
             self._pace.pay(gained, asked_ms, sum(map(len, page.records)))
-            self._lacks_most, self._has_paid = gained > NEARLY_ALL * listed, _pays(gained, page.records)
+            self._lacks_most = gained > NEARLY_ALL * listed
+            self._has_paid = _pays(gained, page.records)
             if not self._has_paid:
                 yield Finding(keys.start, listed, (), gained, _pays(_count_newer(own, page, old), list(own.values())))
                 return
@@ -309,7 +310,8 @@ class RangeSync(NodeProtocol):
         digests = page.by_row() if row_keys else {}
         keys = []
         for row_key in sorted(row_key for row_key in row_keys if row_key[:BUCKET_BYTES] in self._live):
-            local = (self._store.find(slot := slot_of_row(row_key), row_key) or b"")[CHECKSUM]
+            slot = slot_of_row(row_key)
+            local = (self._store.find(slot, row_key) or b"")[CHECKSUM]
             if local != digests[row_key]:
                 keys.append(DifferingKey(slot, row_key, local, digests[row_key], self._now.now_ms))
         return keys

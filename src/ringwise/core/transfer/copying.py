@@ -194,7 +194,8 @@ class _Owners(NodeProtocol):
         sent = job.ask_each([each for each in owners if each != me], message, StagedReply, background=True)
         questions: list[Question[StagedReply]] = [*sent]
         if me in owners:
-            questions.append(own := job.expect(me))
+            own = job.expect(me)
+            questions.append(own)
             self._local.answer(message, lambda refused: own.take(StagedReply(message.id, refused)))
 
         def is_awaited(question: Question[StagedReply]) -> bool:

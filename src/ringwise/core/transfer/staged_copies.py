@@ -120,10 +120,13 @@ class StagedCopies(NodeProtocol):
         if isinstance(growing, BaseException):
             self._fail(message, reply, growing)
             return
-        copy.growing, room = growing, self._config.memtable_bytes // 2
+        copy.growing = growing
+        room = self._config.memtable_bytes // 2
         is_full = sum(each.memory_bytes for each in self._copies.values()) > room
         has_share = copy.memory_bytes * len(self._copies) > room
-        if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.chunk.is_last else is_full and has_share:
+        is_too_large_to_log = copy.memory_bytes > LOGGED_BYTES_MAX
+        goes_to_disk = (is_full or is_too_large_to_log) if message.chunk.is_last else is_full and has_share
+        if goes_to_disk:
             self._store.stage(copy.slot, copy.row_key, growing.trees, partial(self._stored, copy, message, reply))
         else:
             self._keep(copy, message, reply)

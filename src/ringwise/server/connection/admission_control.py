@@ -32,7 +32,8 @@ from ringwise.wire.resp import Request
 Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PERMITS_MIN, PERMITS_AT_REST = 10, 48
+PERMITS_MIN = 10
+PERMITS_AT_REST = 48
 KIND_PERMITS_MIN = 4  # A kind of command gets so many even if others hold all permits.
 # Requests may take so many request timeouts before permits are taken away. On a busy node, that holds for the fewest permits, and
 # twice as many get half of the time. On an idle one, requests wait for a distant owner or a disk, so that more do no harm.
@@ -141,11 +142,13 @@ class AdmissionControl:
         self.waiting: dict[Applicant, _Waiting] = {}
         self._queues: dict[str, OrderedDict[bytes, OrderedDict[Applicant, None]]] = {}  # by kind and key
         self._abandoned: dict[Applicant, None] = {}  # They wait, although their clients have left.
-        self._newest_first_until_ms = self._shedding_until_ms = 0.0
+        self._newest_first_until_ms = 0.0
+        self._shedding_until_ms = 0.0
         self._timely_ms = TIMELY_TIMEOUTS * self._timeout_ms
         self._timely_ends = self._late_ends = 0  # So many holders have ended since the last adjustment.
         self._adjusts = False
-        self.dropped_total = self._admitted_total = 0
+        self.dropped_total = 0
+        self._admitted_total = 0
         self._watched_until_ms = 0.0  # The requests that wait since an earlier time need no second check.
         node.peers.timers.add(self._watch_clients)
 
@@ -362,7 +365,8 @@ class AdmissionControl:
         if self._shedding_until_ms and self._shedding_until_ms <= now_ms:
             self._shedding_until_ms = 0.0
             self._node.conditions.clear("shedding_load")
-        if self.is_counting or self.permits != PERMITS_AT_REST or self._lent_until_ms or self._shedding_until_ms:
+        is_at_rest = not self.is_counting and self.permits == PERMITS_AT_REST
+        if not is_at_rest or self._lent_until_ms or self._shedding_until_ms:
             self._adjust_later()
 
     def _resize(self) -> None:

@@ -45,7 +45,9 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
     """
     (command, line) = table.innermost(line)
     bucket = client.node.bucket
-    if command is None or not command.role or command.barrier or "blocking" in command.flags or bucket.grouped:
+    if command is None or not command.role or bucket.grouped:
+        return []
+    if command.barrier or "blocking" in command.flags:
         return []
     if not (isinstance(command.handler, Function) and command.accepts(len(line))) or command.handler.finds_keys(line):
         return []

@@ -409,12 +409,8 @@ class Pipeline:
         """
         client = self._client
         line = self._backlog[0]
-        if (
-            ALL_KEYS in self._updating
-            or self._replies.muted
-            or client.subscriber.topics
-            or client.multi.queue is not None
-        ):
+        is_in_special_mode = self._replies.muted or client.subscriber.topics or client.multi.queue is not None
+        if ALL_KEYS in self._updating or is_in_special_mode:
             return False
         if self._patience.has_left or self._patience.may_bring_old_requests:
             return False

@@ -127,16 +127,11 @@ class Redirector:
         """
         now_ms = self._now.now_ms
         clients = self._clients
-        if (
-            now_ms < max(self._redirects.paused_until_ms, clients.next_sample_ms)
-            or not self._client.node.topology.epoch
-        ):
+        is_paused = now_ms < max(self._redirects.paused_until_ms, clients.next_sample_ms)
+        if is_paused or not self._client.node.topology.epoch:
             return False
-        slot = (
-            self._slot_of(requests[-1])
-            if is_alone or self._profile.library_name.startswith(FOLLOW_IN_PIPELINES)
-            else None
-        )
+        follows_moved = is_alone or self._profile.library_name.startswith(FOLLOW_IN_PIPELINES)
+        slot = self._slot_of(requests[-1]) if follows_moved else None
         if slot is not None and now_ms >= clients.slots_paused.get(slot, now_ms):
             cluster = clients.map_of(self._client.node)
             if self._has_old_map(cluster, slot, requests[-1]):
@@ -164,7 +159,8 @@ class Redirector:
 
     def _begin_redirect(self, cluster: ClusterMap, slot: int) -> None:
         now_ms = self._now.now_ms
-        end_ms = self._clients.slots_paused[slot] = now_ms + SLOT_PAUSE_MS
+        end_ms = now_ms + SLOT_PAUSE_MS
+        self._clients.slots_paused[slot] = end_ms
         self._redirects[slot] = Redirect(self._reply(cluster, slot), end_ms, Counter())
         cluster.name_primaries(self._client.node)
         self._redirects.pause(now_ms, cluster.primaries)

@@ -53,7 +53,8 @@ from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 
 PATIENCE_TIMEOUTS = 10  # New attempts follow each other for so many request timeouts after the quick ones.
-ATTEMPTS_AT_ONCE, PAUSE_MS = 4, 20  # Afterwards, it pauses between them.
+ATTEMPTS_AT_ONCE = 4  # So many attempts follow each other without a pause.
+PAUSE_MS = 20
 TIMES_MAX = 2  # It runs again so many times for a later TIME, since the names of its keys may depend on the time.
 LINES_SEEN_MAX = 64  # A step is planned by so many lines or keys.
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
@@ -75,7 +76,8 @@ class _Member:
         self.result = Future()
         table = view.call.table
         self.lines = [planned(view, table, line) for line in paced_if_many(step.lines)]
-        self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known
+        self.named = dict.fromkeys(step.watched)  # the keys that the step is known to use
+        self.written: dict[bytes, None] = {}  # the keys that it is known to write
         self.to_copy = [*step.watched]  # The run needs replies about these.
         self.scripts: list[Request] = []
         self.may_flag = not step.watched and view.bucket.rules.conditions == "agreed"
@@ -92,7 +94,8 @@ class _Member:
                     function.flagged_keys(view_of(view.node, line, view.protocol), table.keys_of(line))
                 )
         self.task = copy(NO_TASK).of_client(view.call.client)
-        self.skips_own = (tracker := view.call.client.tracker) is not None and tracker.skips_own  # It has set NOLOOP.
+        tracker = view.call.client.tracker
+        self.skips_own = tracker is not None and tracker.skips_own  # The client has set NOLOOP.
         self.task.lines = step.lines if step.copies else []
 
     def _add_wide(self, line: Request) -> None:
@@ -105,7 +108,8 @@ class _Member:
         if command is None:
             return
         keys = command.keys_of(line)
-        self.to_copy += (possible := [key for key in paced_if_many(keys) if can_be(self.view, key)])
+        possible = [key for key in paced_if_many(keys) if can_be(self.view, key)]
+        self.to_copy += possible
         self.named.update(dict.fromkeys(possible))
         if command.is_script:
             self.scripts.append(line)
@@ -177,7 +181,8 @@ def run_across(view: PlanView, step: Lines) -> Result:
             _Transaction(batch).run()
         if member.result.get() is not None:
             break
-        member.result, likeness = Future(), None  # its batch was refused
+        member.result = Future()  # Its batch was refused.
+        likeness = None
         view.node.transactions.repeated += 1
         if not batch.is_loose:
             kind = None
@@ -272,7 +277,8 @@ class _Transaction:
                 if not self._may_pass(failure, failed) or node.now.now_ms > until_ms:
                     raise
             node.transactions.repeated += 1
-            if (failed := failed + 1) >= ATTEMPTS_AT_ONCE:
+            failed += 1
+            if failed >= ATTEMPTS_AT_ONCE:
                 node.transactions.batches.leave(self._batch)  # The others may not need the group that fails.
                 until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
                 wait(partial(node.after, PAUSE_MS * (1 + node.rng.random()) / 2))
@@ -397,7 +403,8 @@ class _Transaction:
         """Runs the commands of one member, and returns their result. It also remembers which of their keys its scripts have
         written, to plan the next call of these scripts.
         """
-        view.task, written = member.task, view.used.written
+        written = view.used.written
+        view.task = member.task
         view.on_cluster_port = member.view.call.client.profile.on_cluster_port
         view.may_flag = member.may_flag
         try:

@@ -47,7 +47,8 @@ class Function:
 
     def __post_init__(self) -> None:
         parser = Parser(self.body, self.prepare)
-        self.parse, self.members = parser.parse, parser.members
+        self.parse = parser.parse
+        self.members = parser.members
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
         self.may_flag = self.conditional_if is not never or self.target_conditional_if is not never
         self.may_decide = self.conditional_if is not never or self.decides_if is not never

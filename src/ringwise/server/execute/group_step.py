@@ -357,11 +357,8 @@ class GroupStep(WideStep):
                 raise OutOfReach(view.bucket) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.script_has_written and not task.scripts_may_write:
             raise ScriptNeedsMajority(working_copies.bucket.label)
-        if (
-            view.is_conditional
-            and working_copies.bucket.rules.conditions == "agreed"
-            and not working_copies.is_linearizable
-        ):
+        needs_agreement = view.is_conditional and working_copies.bucket.rules.conditions == "agreed"
+        if needs_agreement and not working_copies.is_linearizable:
             self._ask_for_agreement(working_copies, savepoint)
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 

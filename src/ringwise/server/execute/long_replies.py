@@ -156,7 +156,8 @@ class LongReply:
             return partial(_from_worker, node, part.left) if part.stored_bytes else part.left
         if not is_ticket(part):
             return Pieces.of_encoded(part).left
-        self._stored_bytes += (ticket := ticket_in(part)).stored_bytes
+        ticket = ticket_in(part)
+        self._stored_bytes += ticket.stored_bytes
         return node.kept_replies.open(ticket, lambda: bool(self._parts) and not self._client.transport.gone)
 
     def send(self) -> None:

@@ -311,7 +311,8 @@ def _reader(hint: Any, default: object, is_last: bool) -> Reader:
         return options.read if is_last else _leading(options)
     if several := _several(hint):
         return several.read
-    convert, ends_arity = _converter(hint), ENDS_ARITY in _unwrapped(hint)[1]
+    convert = _converter(hint)
+    ends_arity = ENDS_ARITY in _unwrapped(hint)[1]
 
     def read_word(view: View, values: list[Any], at: int) -> None:
         if (at == len(values) and default is Parameter.empty) or (is_last and at + 1 < len(values)):
@@ -328,7 +329,8 @@ def _leading(options: type[Options]) -> Reader:
     """Returns a reader for options that come before other arguments, as in ZADD. A line without any option costs only one
     look-up.
     """
-    words, none = options._words, options()
+    words = options._words
+    none = options()
 
     def read(view: View, values: list[Any], at: int) -> None:
         if at < len(values) and values[at].upper() in words:

@@ -39,6 +39,8 @@ class ReplyCache:
         if not self.in_use:
             return decoder(record, wall_ms)
         if self._record is not record or self._decoded != (decoder, wall_ms):
-            self._record, self._decoded, self._value = record, (decoder, wall_ms), decoder(record, wall_ms)
+            self._value = decoder(record, wall_ms)
+            self._record = record
+            self._decoded = decoder, wall_ms
         value: V | None = self._value
         return value

@@ -235,7 +235,8 @@ class StepFunction(Function):
         return self.splits is not None and len(line) > ARGUMENTS_MAX
 
     def _whole_or_in_parts(self, view: PlanView, members: Members, first: int) -> Value:
-        line, may_divide = view.arguments, not view.bucket.rules.evicts  # S7: the last parts could look like the whole
+        line = view.arguments
+        may_divide = not view.bucket.rules.evicts  # After an eviction, the last parts could look like the whole (S7).
         if not may_divide or len(line) - first <= whole_members_max(view) * members.width:
             try:
                 return Encoded(run_step(view, Lines([line], line[1:2], view.call.level, True)).replies[0])
@@ -307,9 +308,9 @@ class PlanFunction(Function):
             is_brief = len(call.arguments) <= self.brief_arguments_max
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values), is_brief)
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
-        elif (
-            (self.crosses and may_cross(call.client)) or (view.bucket.rules.atomic and self.blind_if(*values))
-        ) and _is_across(call):
+            return
+        may_run_across = self.crosses and may_cross(call.client)
+        if (may_run_across or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):
             view.start(_across)
         elif self.moves and not is_one_group(view.bucket, keys_of(call)) and moves_across(call):
             view.start(self._move_across, values)

@@ -30,7 +30,9 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
 
-COMMANDS_MAX, SCRIPTS_MAX = 64, 16  # a few milliseconds
+# A step with so many commands, or so many scripts, takes a few milliseconds.
+COMMANDS_MAX = 64
+SCRIPTS_MAX = 16
 
 
 class SharedStep(Sink):
@@ -55,12 +57,9 @@ class SharedStep(Sink):
         # hot path
         client = self._client
         command = self._table.find(line[0])
-        if (
-            command is None
-            or command.only_reads
-            or not isinstance(command.handler, Function)
-            or not command.accepts(len(line))
-        ):
+        if command is None or command.only_reads:
+            return False
+        if not isinstance(command.handler, Function) or not command.accepts(len(line)):
             return False
         if self._commands and (
             command.is_script != self._commands[0].is_script or (command.is_script and len(self._lines) == SCRIPTS_MAX)

@@ -172,7 +172,8 @@ class UsedGroups:
             if isinstance(place := self.place_of(keys, writes), ItemView):
                 replies.append(place.reply_to(item))
             elif on_copies and (self._writes_on_copies or not writes) and self._has_copies(place, keys):
-                seed = self._on_copies.seed = 1 + self._node.rng.getrandbits(48)
+                seed = 1 + self._node.rng.getrandbits(48)
+                self._on_copies.seed = seed
                 place.unsent.append(_Unsent(item, seed, replies, len(replies)))
                 replies.append(self._on_copies.reply_to(item))
             else:
@@ -293,7 +294,8 @@ class UsedGroups:
 
     def prepare(self, placement: Placement | None, keeps_changes: bool) -> None:
         # hot path
-        orders = self._orders(groups := self._distant.values(), is_last=True)
+        groups = self._distant.values()
+        orders = self._orders(groups, is_last=True)
         if self._attempt.own is not None:
             orders[self._node.id] = Order()
         self._take_replies(

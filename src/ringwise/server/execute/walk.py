@@ -60,7 +60,8 @@ class Walk:
             partial(call.node.scan, self.cursor, names, level, names_only=names_only, pattern=self.pattern)
         )
         self.is_sparse = self.pattern != EVERY_KEY and SPARSE_PAGES * len(page.found) < names
-        self.cursor, self.is_over = page.cursor, not 0 < page.cursor < self.end
+        self.cursor = page.cursor
+        self.is_over = not 0 < page.cursor < self.end
         return page
 
 
@@ -69,8 +70,10 @@ def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> lis
     walk = Walk(call, level=level, pattern=checked_pattern(pattern))
     size = 0
     while page := walk.page():
-        matching += (found := [key for key, _ in page.found])
-        if (size := size + sum(map(len, found))) > KEYS_BYTES_MAX:
+        found = [key for key, _ in page.found]
+        matching += found
+        size += sum(map(len, found))
+        if size > KEYS_BYTES_MAX:
             raise CommandError(
                 f"ERR keys of more than {KEYS_BYTES_MAX} bytes match; use SCAN, which returns them in pages"
             )

@@ -54,7 +54,8 @@ class Transaction(ReplySink):
         self.requests = commands
         self.replies: list[bytes | None] = [None] * len(commands)
         self._began_ms = call.client.now.now_ms
-        self._call, self._size = call, 0  # The size is that of the replies, in bytes.
+        self._call = call
+        self._size = 0  # The replies have so many bytes.
         # Each running piece has the slots for its reply here, and the callback for its end.
         self._under_way: dict[int, tuple[Sequence[int], Work]] = {}
         self._begun = 0  # So many commands have begun since other connections were last served.
@@ -109,10 +110,12 @@ class Transaction(ReplySink):
         client = self.client
         call = self._call
         if len(positions) == 1:
-            self._under_way[at := positions[0]] = positions, then
+            at = positions[0]
+            self._under_way[at] = positions, then
             call.table.run(client, self.requests[at], client.level, self, at, Order())
         else:
-            self._under_way[at := ~positions[0]] = positions, then
+            at = ~positions[0]
+            self._under_way[at] = positions, then
             own = Call(client, client.node, call.table, call.command, call.arguments, client.level, self, at, Order())
             PlanView.of(own).start(self._run_piece, positions)
 

@@ -256,7 +256,9 @@ class OneStep:
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
         step.crosses = self._may_cross and self._groups != 1
         step.script_may_write = self._script_may_write
-        step.watched, step.messages, step.publish = watched, [*self._messages.values()], publish
+        step.watched = watched
+        step.messages = [*self._messages.values()]
+        step.publish = publish
         try:
             result = run_step(view, step)
         except Failure as failure:

@@ -53,7 +53,9 @@ class _Piece(Struct, eq=False, gc=False):
         """
         if role == DELETES:
             self.stored.difference_update(keys)
-            self.last_deletion, self.first_store = at, self.first_store if self.stored else inf
+            self.last_deletion = at
+            if not self.stored:
+                self.first_store = inf
             return
         self.last_deletion = -1
         self.first_write = min(self.first_write, at)
@@ -169,7 +171,8 @@ class Stage:
         if is_script:
             self._place_keyless()
             return self._place_alone(at)
-        self._pieces.append(piece := _Piece(max([self._first_round, *[each.round + 1 for each in earlier]]), [at]))
+        piece = _Piece(max([self._first_round, *[each.round + 1 for each in earlier]]), [at])
+        self._pieces.append(piece)
         self._last_round = max(self._last_round, piece.round)
         return piece
 
@@ -179,7 +182,8 @@ class Stage:
         self._without_keys = []
 
     def _place_alone(self, at: int) -> _Piece:
-        self._pieces.append(piece := _Piece(self._last_round + 1, [at]))
+        piece = _Piece(self._last_round + 1, [at])
+        self._pieces.append(piece)
         self._first_round = self._last_round = piece.round + 1
         return piece
 
