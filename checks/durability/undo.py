@@ -1,16 +1,20 @@
 """Flushes and drops a bucket under load, and undoes that; then measures what many small flushes cost (S13).
 
-    python -m checks.durability.undo [--only flush,drop,many] [--keys 20000] [--members 20000] [--flushes 10000]
+    python -m checks.durability.undo [--only flush,drop,many,speed] [--keys 20000] [--members 20000] [--flushes 10000]
+        [--players 0]
 
 * flush: five nodes, of which one misses the last writes. The bucket is flushed twice, all nodes are killed and started, one is
   killed again, and the first flush is undone.
 * drop: the same for a bucket of the engine btree that is dropped, beside a larger one. So its rows are copied, and not linked.
 * many: a test suite's flushes, on nodes that keep them and on nodes that do not. A mistake in another bucket must outlast them.
+* speed: the time and the memory of an undo, beside release 0.8.0, and with --merge. `--runs` chooses among these.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import subprocess
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +22,7 @@ from contextlib import suppress
 from functools import partial
 from hashlib import shake_128
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 import redis
@@ -27,6 +32,7 @@ from harness.dev_cluster import DevCluster
 from harness.servers import until
 from harness.trials import Parser, Trial
 
+from checks.upgrades import releases
 from ringwise.storage.backups.flushed import DIRECTORY, NOTES_MAX
 
 BUCKET = "shop"
@@ -261,7 +267,57 @@ def check_many(trial: Trial, flushes: int, nodes: int, *options: str) -> list[ob
     return [f"{cpu_ms:.2f}", notes, *sizes, cluster.system.rss_bytes() // len(directories) // 2**20]
 
 
-def check(trial: Trial, only: list[str], keys: int, members: int, flushes: int, nodes: int) -> None:
+def measure(trial: Trial, behind: Sequence[str], keys: int, players: int, *options: str) -> list[float]:
+    """Fills, flushes and undoes a bucket on three nodes. With --merge among the `options`, the board is written in between.
+
+    Returns the seconds, the processor seconds of the command and of all nodes, and the peak MiB of the command and of a node.
+    """
+    nodes = servers.serve(trial, trial.directory / "nodes", behind=behind, count=3)
+    system = servers.running("ringwise", "Ringwise", [node.port for node in nodes])
+    client = trial.enter_context(client_of(nodes[0].port))
+    fill_strings(client, keys)
+    for at in range(0, players, PAGE):
+        patiently(
+            partial(client.zadd, "board", {f"player:{each}": each for each in range(at, min(at + PAGE, players))})
+        )
+    patiently(client.flushdb)
+    until(lambda: all(any((node.data / DIRECTORY).glob("*/*.note")) for node in nodes), "the snapshots of the flush")
+    if options:
+        patiently(partial(client.zadd, "board", {"player:0": 0}))
+    system.settle()
+    for pid in system.pids:
+        Path(f"/proc/{pid}/clear_refs").write_text("5")  # The peak of the memory begins anew.
+    line = [*behind, servers.RINGWISE, "undo", "--yes", *options, "--port", str(nodes[0].port)]
+    began_s = time.monotonic()
+    nodes_s = -system.cpu_seconds()
+    with subprocess.Popen(line, stdout=subprocess.DEVNULL) as command:
+        _, status, usage = os.wait4(command.pid, 0)
+    took_s = time.monotonic() - began_s
+    nodes_s += system.cpu_seconds()
+    trial.expect(status == 0, "the undo has failed")
+    trial.expect(patiently(client.dbsize) == keys + bool(players), "keys are missing")
+    trial.expect(patiently(partial(client.zcard, "board")) == players, "players are missing")
+    peaks_kib = [int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) for pid in system.pids]
+    return [took_s, usage.ru_utime + usage.ru_stime, nodes_s, usage.ru_maxrss / 1024, max(peaks_kib) / 1024]
+
+
+def check_speed(trial: Trial, keys: int, players: int, runs: list[str]) -> None:
+    rows = []
+    for name in runs:
+        behind = releases.check_out(releases.EIGHTH, trial.directory / "release") if name == "0.8.0" else ()
+        with trial.part(name) as part:
+            figures = measure(part, behind, keys, players, *["--merge"] * (name == "merge"))
+        each_us = 1e6 * (figures[1] + figures[2]) / (keys + players)
+        rows.append([name, *(f"{each:.1f}" for each in (*figures, each_us))])
+    headings = ["undo", "seconds", "command, CPU s", "nodes, CPU s", "command, MiB", "node, MiB", "CPU µs for each"]
+    trial.table(f"{keys:,} keys of 100 bytes, and a board of {players:,} players", headings, rows)
+
+
+def check(
+    trial: Trial, only: list[str], keys: int, members: int, flushes: int, nodes: int, players: int, runs: list[str]
+) -> None:
+    if "speed" in only:
+        check_speed(trial, keys, players, runs)
     rows = []
     for name in sorted({"flush", "drop"}.intersection(only), reverse=True):
         with trial.part(name) as part:
@@ -279,7 +335,9 @@ def check(trial: Trial, only: list[str], keys: int, members: int, flushes: int, 
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_some_of("--only", ["flush", "drop", "many"])
+    parser.add_some_of("--only", ["flush", "drop", "many", "speed"])
+    parser.add_some_of("--runs", ["0.8.0", "now", "merge"])
+    parser.add_argument("--players", type=int, default=0, help="of the board whose speed is measured")
     parser.add_argument("--keys", type=int, default=20_000)
     parser.add_argument("--members", type=int, default=20_000, help="of each large collection")
     parser.add_argument("--flushes", type=int, default=10_000)

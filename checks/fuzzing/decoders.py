@@ -73,13 +73,13 @@ from ringwise.core.data.types.counter import number_of
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 from ringwise.core.data.types.or_map import entry_of, score_bytes
 from ringwise.core.data.types.sorted_set import score_of
-from ringwise.core.errors import BadContext, Failure, NotANumber, RecordDamaged, UnknownLevel
+from ringwise.core.errors import BadContext, Failure, NotANumber, NumberOverflow, RecordDamaged, UnknownLevel
 from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace import named_slots
 from ringwise.core.local import step_rows
-from ringwise.core.operations import stream_groups, streams
+from ringwise.core.operations import saved_merge, saved_values, stream_groups, streams
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
@@ -89,10 +89,12 @@ from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode
 from ringwise.core.transfer import older_restores, restore
 from ringwise.core.transfer.older_restores import chunks_of
 from ringwise.core.transfer.task_notes import TaskNote, decode_notes
+from ringwise.core.undo import order as undo_order
 from ringwise.runtime import last_backups
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
+from ringwise.server.commands.admin import backup as backup_commands
 from ringwise.server.commands.keys.serialized import decode_payload
 from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.execute.group_step import GroupStep, Task
@@ -572,6 +574,42 @@ def restored_record() -> Decoder:
         return older_restores.checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
 
     return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
+
+
+@covers("core/operations/saved_merge.py")
+def saved_part() -> Decoder:
+    """As RW.MERGE takes it. A part that it accepts must leave a record that nodes can store, also when it is merged again."""
+
+    def decode(data: bytes) -> object:
+        part = saved_merge.decode_part(data)
+        _present(
+            saved_merge.is_valid(part) and all(each[1].isprintable() for each in part.siblings) and not part.sessions
+        )
+        working_copy = WorkingCopy(b"", 1, 1, DotSource(b"n" * 6, b"i" * 4), HybridClock(500), Bucket(BucketRules()))
+        verdicts = [saved_merge.merge_part(working_copy, 1 << 20, data) for _ in range(2)]
+        if working_copy.record:
+            check_record(records.encoded(working_copy.record))
+        return verdicts
+
+    entry = stream_rows.ENTRIES + stream_rows.make_id(5, 1) + b"tag..tag\0" + stream_rows.pack_fields([b"f", b"v"])
+    group = stream_rows.Group(b"g", 1, [stream_rows.Cursor(stream_rows.make_id(5, 1), stream_rows.NO_EPOCH, [], [])])
+    members = {
+        "\0s": [saved_values.Member(b"ann")],
+        "\0h": [saved_values.Member(b"f", b"v", 9, [7]), saved_values.Member(b"n", b"12", 0, [7, 8], True)],
+        "\0z": [saved_values.Member(b"ann", score_bytes(1.5), 0, [7], True)],
+        "\0l": [saved_values.Member(b"\x80" + bytes(15) + b"\1", b"job")],
+        "\0x": [saved_values.Member(b"", row) for row in (entry, stream_rows.Head(added=1).value(), group.value())],
+    }
+    parts = [saved_values.SavedPart(role, 9, each) for role, each in members.items()]
+    parts.append(saved_values.SavedPart("", 0, [saved_values.Member(b"", b"12", 0, [7], True)], [(b"12", "", 0, 0)]))
+    errors = Dropped, NumberOverflow, msgspec.MsgspecError, UnicodeDecodeError, RecursionError
+    return Decoder(list(map(msgspec.msgpack.encode, parts)), decode, errors, cost=2)
+
+
+@covers("core/undo/order.py")
+def order_of_an_undo() -> Decoder:
+    order = undo_order.Order(7, b"document", RKEY[:6], [MEMBERS[0].id], [1, 2], 64, RKEY[:6], undo_order.Mode.MERGE)
+    return Decoder([msgspec.msgpack.encode(order)], backup_commands._order_in, (Failure,))
 
 
 @covers("core/data/types/stream_rows.py")

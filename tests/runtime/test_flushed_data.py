@@ -159,6 +159,40 @@ def test_nothing_is_left_of_a_flush_that_is_given_up(running, monkeypatch, cause
     asyncio.run(scene())
 
 
+@pytest.mark.parametrize("ending", ["finished", "age", "erased"])
+def test_an_unfinished_undo_keeps_its_flush_on_a_tight_disk_and_after_a_restart(running, monkeypatch, ending):
+    async def scene():
+        async with running() as site:
+            site.write(b"k")
+            epoch = site.flush()
+            await site.kept(epoch)
+            await site.flushed.pin(epoch)
+            for _ in range(NOTES_MAX + 1):
+                site.write(b"k", value=bytes(1000))
+                site.flush()
+            site.flushed.hurry()
+            await site.settle()
+        async with running(site.document) as site:
+            while site.flushed.takes_space:
+                site.flushed.measured(TIGHT)
+                await site.settle()
+            site.flushed.measured(TIGHT)
+            assert [*site.flushed.notes] == [epoch] and await site.kept(epoch) == {b"k"}
+            assert site.flushed.is_short_of_room(epoch)
+            if ending == "finished":
+                site.flushed.unpin(epoch)
+            elif ending == "age":
+                later_ms = flushed_data._wall_ms() + 6 * 3_600_000
+                monkeypatch.setattr(flushed_data, "_wall_ms", lambda: later_ms)
+            else:
+                await site.flushed.erase()
+            site.flushed.measured(TIGHT)
+            await site.settle()
+            assert not (site.flushed.notes or any(site.directory.iterdir()))
+
+    asyncio.run(scene())
+
+
 def test_nothing_is_held_without_undo(running):
     async def scene():
         async with running(minutes=0) as site:

@@ -11,10 +11,12 @@ from hashlib import sha1
 from urllib.parse import quote
 
 from checks.fuzzing.rdb_samples import payload_of
+from msgspec import msgpack
 from redis.lock import Lock
 
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.stream_rows import Head, make_id
+from ringwise.core.operations.saved_values import Member, SavedPart
 
 TEXT, NUMBER, EXPIRING, ABSENT = "SET $k v", "SET $k 5", "SET $k v EX 9000", "PING"
 SET, HASH, SORTED = "SADD $k m1 m2 m3 m4", "HSET $k m1 1 m2 2 m3 3", "ZADD $k 1 m1 2 m2 3 m3 4 m4"
@@ -38,6 +40,7 @@ SWAP = quote(
     "#!lua name=race\nredis.register_function('swap', function(k, v) return redis.call('getset', k[1], v[1]) end)"
 )
 DENSE = quote(hyperloglog.as_redis(hyperloglog.of_elements([b"e1"])))
+SAVED_COUNTER = quote(msgpack.encode(SavedPart("", 0, [Member(b"", b"100", 0, [7], True)], [(b"100", "", 0, 0)])))
 PAYLOAD = quote(payload_of(0, b"\x0250", 9))
 
 NO_UPDATES = {"mset", "setex", "psetex", "flushdb", "flushall"}  # neither reply nor result depends on a key
@@ -127,6 +130,7 @@ CASES = {
     "rw.del": [(NUMBER, "RW.DEL $k", "INCR $k")],
     "rw.incr": [(NUMBER, "RW.INCR $k 1 SESSION s$i SEQ 1"), (NUMBER, "RW.INCR $k 1 SESSION s SEQ 1")],
     "rw.load": [(TEXT, "RW.LOAD $k $context list 0 $i")],
+    "rw.merge": [(ABSENT, f"RW.MERGE $k {SAVED_COUNTER}", "INCR $k")],
     "rw.place": [(f"{TEXT}; SADD $a m", "RW.PLACE $a $k $context 0")],
     "rw.pfload": [(ABSENT, f"RW.PFLOAD $k {DENSE}", *["PFADD $k e$j"] * 4)],
     "rw.put": [(TEXT, "RW.PUT $k $i CONTEXT $context IFCURRENT")],

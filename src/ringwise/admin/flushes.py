@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from math import ceil
 from typing import NamedTuple
 
-from ringwise.core.cluster.bucket_rules import level_of
+from ringwise.core.cluster.bucket_rules import find, level_of
 from ringwise.core.cluster.document import BucketRules, Document, NodeId
 from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.ring import slots_of_bucket
@@ -30,6 +30,12 @@ class KeptBucket(NamedTuple):
     @property
     def is_worth_undoing(self) -> bool:
         return self.is_dropped or self.keys != 0
+
+    def rules_in(self, document: Document) -> BucketRules:
+        """Returns the rules of the bucket in the topology document from before its flush."""
+        rules = find(document, self.label)
+        assert rules is not None, "a note has the document from before its flush"
+        return rules
 
 
 class Flush(NamedTuple):

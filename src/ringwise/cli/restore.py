@@ -42,6 +42,7 @@ from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result, warn
 from ringwise.cli.restore_bucket import restore_bucket
 from ringwise.cli.restore_tasks import NewCluster, TaskRunner
+from ringwise.cli.saved_buckets import mode_of
 from ringwise.cli.times import past_time
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.copies import copies_text
@@ -94,6 +95,9 @@ def _share_in(_context: click.Context, _option: click.Parameter, text: str | Non
 @click.option("--bucket", metavar="NAME", help="Restore only this bucket, into a running cluster.")
 @click.option("--as", "target", metavar="NAME", help="The name that the bucket gets.  [default: its own]")
 @click.option("--replace", is_flag=True, help="With --bucket: the backup also wins over keys that the bucket has now.")
+@click.option(
+    "--merge", is_flag=True, help="With --bucket: keep both in such keys. Collections unite, and counters add up."
+)
 @at_node
 @as_json
 def restore(
@@ -104,6 +108,7 @@ def restore(
     bucket: str | None,
     target: str | None,
     replace: bool,
+    merge: bool,
     node: NodeClient,
     as_json: bool,
 ) -> int:
@@ -113,12 +118,16 @@ def restore(
     It may also be an archive of 'ringwise backup -', or - for one on stdin.
     The files of an archive or a URL pass through $TMPDIR. An interrupted restore goes on where it has stopped.
 
-    With --bucket, exit code 3 means that some keys are left out, and 4 that some were written in the cluster, and have stayed so.
+    With --bucket, exit code 3 means that some keys are left out, and 4 that some were written in the cluster, and have stayed so:
+    see --merge.
     """
+    mode = mode_of(replace, merge)
     if bucket is None and (target is not None or replace):
         raise click.UsageError("--as and --replace need --bucket")
     if bucket is not None and share is not None:
         raise click.UsageError("--share is for a whole cluster, so it does not go with --bucket")
+    if bucket is None and merge:
+        raise click.UsageError("--merge needs --bucket")
     if target is not None and not is_label(target):
         raise click.UsageError(f"--as takes a number below {NUMBERED_BUCKETS}, or a name in lower case")
     if before is not None and isinstance(source, Path) and is_archive(source):
@@ -137,7 +146,7 @@ def restore(
         backup = donor.backup
         if bucket is not None:
             warn_if_empty(backup, bucket, source, before)
-            return restore_bucket(backup, bucket, target or bucket, replace, node, as_json)
+            return restore_bucket(backup, bucket, target or bucket, mode, node, as_json)
         _restore(donor, share or Share(), node, as_json)
     return 0
 

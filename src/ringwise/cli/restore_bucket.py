@@ -1,6 +1,7 @@
 """`ringwise restore --bucket`: one bucket of a backup goes into a running cluster (S8).
 
     its records ─▶ the lines that `ringwise export` would have written ─▶ the import, which writes them and compares
+    with --merge: its records ─▶ their values, in parts ─▶ RW.MERGE
 
 So the keys come as a client's writes do. The cluster may have any size, and its other buckets notice only the load.
 """
@@ -10,66 +11,87 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 import click
 
-from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
+from ringwise.admin.node_client import NodeClient
 from ringwise.admin.transfer import json_lines
-from ringwise.admin.transfer.cluster import Cluster, rules_in
-from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version
+from ringwise.admin.transfer.cluster import BucketClient
+from ringwise.admin.transfer.entry import COLLECTIONS, PAGE_KEYS, Collector, Entry, Unwritten, Version
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.members import MemberTable
-from ringwise.admin.transfer.replacement import is_temporary
-from ringwise.cli.export_import import KEYS_DIFFER, LISTED_MAX, NEEDS_ATTENTION, key_progress
-from ringwise.cli.import_report import print_findings
-from ringwise.cli.jobs import progress
-from ringwise.cli.output import counted, print_json, warn
+from ringwise.cli.export_import import LISTED_MAX, key_progress
+from ringwise.cli.jobs import document_at, progress
+from ringwise.cli.output import counted, print_json
+from ringwise.cli.saved_buckets import WRITTEN_SINCE, Result, check_mode, exit_code, target_bucket
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.data.causal_context import Context
+from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.versions import seen_dots
+from ringwise.core.data.merging.versions import visible_version
 from ringwise.core.data.record import state_of
-from ringwise.core.data.types.counter import is_session
-from ringwise.server.commands.admin.buckets import described
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_map import unpack_field
+from ringwise.core.operations.internal_keys import is_temporary
+from ringwise.core.operations.load import Verdict
+from ringwise.core.operations.saved_values import SavedPart, parts_of, sessions_in
+from ringwise.core.undo.order import Mode, Tally, verdict_of_both
 from ringwise.server.commands.keys.dump import dumped
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
 from ringwise.storage.errors import StorageError
 from ringwise.storage.integrity.check import BACKUP_REMEDY
 
+MERGED_BYTES_AT_ONCE = 256 * 1024  # The parts of one key wait for each other at its owner, and each has a deadline.
 
-def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node: NodeClient, as_json: bool) -> int:
-    """Returns the exit code."""
+
+def restore_bucket(backup: Backup, source: str, target: str, mode: Mode, node: NodeClient, as_json: bool) -> int:
+    """Writes the bucket `source` of a backup into the bucket `target`, prints the outcome, and returns the exit code."""
     saved = find(backup.document, source)
     if saved is None:
         named = ", ".join(each.name for each in backup.document.buckets if not each.is_numbered) or "no others"
         raise click.ClickException(f"backup {backup.name} has no bucket {source}; it has 0 to 15, and {named}")
-    run = copy_bucket(backup, saved, target, replace, node)
-    _report(backup, target, run, as_json)
-    return KEYS_DIFFER if run.differing.count else NEEDS_ATTENTION if run.left_out.count else 0
+    document = document_at(node)
+    check_mode(mode, document)
+    if mode is Mode.MERGE:
+        result = _merge_bucket(backup, saved, target, node)
+    else:
+        can_merge = document.allows(Format.SAVED_VALUES)
+        result = copy_bucket(backup, saved, target, mode is Mode.REPLACE, node, can_merge=can_merge)
+    if as_json:
+        print_json({"backup": backup.name, **result.as_json()})
+    else:
+        result.print_findings()
+        keys = counted(result.keys, "key")
+        click.echo(f"{keys} of backup {backup.name} in bucket {target}, restored and compared{result.remarks()}")
+    return exit_code([result])
 
 
-def copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Importer:
-    """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException."""
-    cluster = Cluster(node, "strong", warn)
-    rules = rules_in(described(saved))
-    quota_mb = rules.pop("quota_mb", 0)  # the saved keys may be beyond it
+def copy_bucket(
+    backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient, *, can_merge: bool = False
+) -> Result:
+    """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException.
+
+    If the cluster `can_merge`, lists keep their positions, so that a later --merge does not add their elements again.
+    """
     try:
-        with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
+        with closing(_SavedBucket(can_merge)) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
                 lines.load(lines.lines_in(backup, Bucket(saved), target, show))
-            node.call("RW.RESTORE", "BUCKET", backup.name, saved.label, target, timeout_s=DECISION_TIMEOUT_S)
-            is_new = target not in cluster.buckets()
-            if cluster.ensure_bucket(target, rules):
-                warn(f"bucket {target} keeps its own rules, which are not those of the backup")
-            with key_progress(lines.count()) as count, cluster.open(target) as client:
+            with (
+                target_bucket(node, backup.name, saved, target) as cluster,
+                key_progress(lines.count()) as count,
+                cluster.open(target) as client,
+            ):
                 run = Importer(lines, journal, cluster.limits, count, replace=replace, listed_max=LISTED_MAX)
                 run.copy(client)
                 run.compare(client)
@@ -77,11 +99,67 @@ def copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, 
         raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
     except (OSError, sqlite3.Error) as error:
         raise click.ClickException(f"{error}. TMPDIR needs room for the bucket; run this command again") from error
-    if is_new and quota_mb:
-        node.call("RW.BUCKET", "SET", target, "QUOTA_MB", str(quota_mb), timeout_s=DECISION_TIMEOUT_S)
-    elif quota_mb and not cluster.buckets()[target].get("quota_mb"):  # an interrupted run may have created it
-        warn(f"the saved bucket had a quota; to get it back: ringwise bucket set {target} --quota-mb {quota_mb}")
-    return run
+    if can_merge and not replace:
+        listed = run.differing.listed
+        listed[:] = [
+            (bucket, key, WRITTEN_SINCE if "--replace" in reason else reason) for bucket, key, reason in listed
+        ]
+    return Result(target, run.equal, run.written, run.differing, run.left_out, run.only_in_cluster.count)
+
+
+def _merge_bucket(backup: Backup, saved: BucketRules, target: str, node: NodeClient) -> Result:
+    """Merges the keys of a saved bucket into those of the bucket `target`. Raises ClickException."""
+    tally = Tally()
+    try:
+        with (
+            target_bucket(node, backup.name, saved, target) as cluster,
+            cluster.open(target) as client,
+            progress("merging") as show,
+        ):
+            outcomes = _merged(client, _parts_in(backup, Bucket(saved), show))
+            for key, of_key in groupby(outcomes, itemgetter(0)):
+                verdict: int = Verdict.EQUAL
+                refusal = ""
+                for _, outcome in of_key:
+                    if isinstance(outcome, Unwritten):
+                        refusal = outcome.reason
+                    else:
+                        verdict = verdict_of_both(verdict, outcome)
+                if refusal:
+                    tally.leave_out(key, refusal)
+                else:
+                    tally.note(key, verdict, Mode.MERGE)
+    except (StorageError, PageUnreadable, OSError) as error:
+        raise click.ClickException(f"{error}. Only some keys were merged: {BACKUP_REMEDY}") from error
+    return Result.of(target, tally, Mode.MERGE, node)
+
+
+def _parts_in(backup: Backup, bucket: Bucket, show: Callable[[int], None]) -> Iterator[tuple[bytes, SavedPart]]:
+    """Yields each key that exists in a saved bucket, once with each part of its value. `show` gets the present slot."""
+    for slot, row_key, record in records_in(backup, {bucket.prefix}):
+        show(slot)
+        key = key_of(row_key)
+        state = indexed_if_large(state_of(record))
+        now_ms = wall_ms()
+        if not is_temporary(key) and (shown := visible_version(state, now_ms)) is not None:
+            yield from ((key, part) for part in parts_of(state, shown, now_ms))
+
+
+def _merged(client: BucketClient, parts: Iterator[tuple[bytes, SavedPart]]) -> Iterator[tuple[bytes, int | Unwritten]]:
+    """Sends the parts in batches, and yields the key and the outcome of each."""
+    while batch := _next_batch(parts):
+        yield from zip(map(itemgetter(0), batch), client.merge(batch), strict=True)
+
+
+def _next_batch(parts: Iterator[tuple[bytes, SavedPart]]) -> list[tuple[bytes, SavedPart]]:
+    batch = []
+    size_bytes = 0
+    for key, part in parts:
+        batch.append((key, part))
+        size_bytes += part.size_bytes
+        if len(batch) == PAGE_KEYS or size_bytes >= MERGED_BYTES_AT_ONCE:
+            break
+    return batch
 
 
 def has_keys(backup: Backup, label: str) -> bool:
@@ -90,41 +168,53 @@ def has_keys(backup: Backup, label: str) -> bool:
         return False
     bucket = Bucket(saved)
     return any(
-        not is_temporary(key := key_of(row_key)) and _entry(bucket, key, record).versions
+        not is_temporary(key := key_of(row_key)) and _entry(bucket, key, record, wall_ms()).versions
         for _, row_key, record in records_in(backup, {bucket.prefix})
     )
 
 
 class _SavedBucket(json_lines.FileSource):
-    """The lines of a bucket, and the sessions of its counters, which no export has."""
+    """Has the lines that an export of a saved bucket would have, and beside them what no export has."""
 
-    def __init__(self) -> None:
+    def __init__(self, keeps_positions: bool) -> None:
         super().__init__()
-        self._sessions = MemberTable()  # by key
+        self._keeps_positions = keeps_positions
+        self._sessions = MemberTable()  # It has the sessions of RW.INCR, by the key of their counter.
+        self._positions = MemberTable()  # It has the position of each element of a list, by its index and its key.
 
     def lines_in(self, backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
+        """Yields the lines of a saved bucket under the name `target`. `show` gets the present slot."""
         yield json_lines.bucket_line(target, {})
         for slot, row_key, record in records_in(backup, {bucket.prefix}):
             show(slot)
             if is_temporary(key := key_of(row_key)):
                 continue
-            if (entry := _entry(bucket, key, record)).versions:
+            now_ms = wall_ms()
+            if (entry := _entry(bucket, key, record, now_ms)).versions:
                 yield from json_lines.key_lines(target, entry)
                 if entry.sessions:
                     self._sessions.update({key: entry.sessions})
+                if self._keeps_positions and entry.versions[0].type == "list":
+                    self._note_positions(key, record, now_ms)
+
+    def _note_positions(self, key: bytes, record: bytes, now_ms: int) -> None:
+        saved = elements(indexed_if_large(state_of(record)), now_ms)
+        for index, element in enumerate(saved.each_entry() if saved else ()):
+            self._positions.update({index.to_bytes(4) + key: unpack_field(element.value)[0]})
 
     def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
-        return (entry._replace(sessions=self._sessions.get(entry.key, b"")) for entry in super().read(bucket, keys))
+        for entry in super().read(bucket, keys):
+            has_positions = bytes(4) + entry.key in self._positions
+            position_at = partial(self._position_at, entry.key) if has_positions else None
+            yield entry._replace(sessions=self._sessions.get(entry.key, b""), position_at=position_at)
+
+    def _position_at(self, key: bytes, index: int) -> bytes:
+        return self._positions[index.to_bytes(4) + key]
 
 
-def _sessions_in(state: bytes) -> bytes:
-    vector, cloud = ([dot for dot in dots if is_session(dot[0])] for dots in seen_dots(state).lists())
-    return Context(vector, cloud).token() if vector or cloud else b""
-
-
-def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
-    """What the replies of RW.DUMP would tell of it."""
-    state, now_ms = indexed_if_large(state_of(record)), wall_ms()
+def _entry(bucket: Bucket, key: bytes, record: bytes, now_ms: int) -> Entry:
+    """Returns a saved key as the replies of RW.DUMP would describe it. The entry has no versions if the key is absent."""
+    state = indexed_if_large(state_of(record))
 
     def versions_at(cursor: bytes) -> Any:
         return dumped(key, state, bucket, now_ms, cursor, 0)[1:]
@@ -135,26 +225,10 @@ def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
             versions.append(Version(kind, bytes(value), expiry_ms, content_type, flags))
             continue
         found = Collector(kind)
-        (cursor, expiries_ms) = paging
+        cursor, expiries_ms = paging
         found.add(value, expiries_ms)
         while cursor:
             ((_, value, _, _, _, cursor, expiries_ms),) = versions_at(cursor)
             found.add(value, expiries_ms)
         versions.append(found.version(expiry_ms))
-    return Entry(key, [each for each in versions if each is not None], sessions=_sessions_in(state))
-
-
-def _report(backup: Backup, bucket: str, run: Importer, as_json: bool) -> None:
-    counts = {
-        "keys": run.equal,
-        "written": run.written,
-        "different": run.differing.count,
-        "left_out": run.left_out.count,
-    }
-    if as_json:
-        print_json({"backup": backup.name, "bucket": bucket, **counts, "only_in_cluster": run.only_in_cluster.count})
-        return
-    print_findings("different", run.differing, "")
-    print_findings("left out", run.left_out, "")
-    others = f"; its {counted(run.only_in_cluster.count, 'other key')} stayed" if run.only_in_cluster.count else ""
-    click.echo(f"{counted(run.equal, 'key')} of backup {backup.name} in bucket {bucket}, restored and compared{others}")
+    return Entry(key, [each for each in versions if each is not None], sessions=sessions_in(state))

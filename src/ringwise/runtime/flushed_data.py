@@ -44,7 +44,9 @@ from ringwise.storage.backups.flushed import (
     vote_rows,
     write_note,
 )
+from ringwise.storage.backups.old_copies import OpenSnapshot
 from ringwise.storage.disk import sync_path
+from ringwise.storage.engine import Engine
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store
 
@@ -56,6 +58,7 @@ STEP_PAUSE_S = 0.002  # It leaves the interpreter lock to the event loop while r
 POLL_S = 0.02
 SYNC_AFTER_MS = 1_000  # Most notes of a test suite are gone by then, and need no sync.
 MARGIN_BYTES = 32 * MEBIBYTE  # The room may shrink by so much between two measurements.
+NO_LONGER_KEPT = "this node does not keep that flush any more"
 LACKS_ROOM_NOTE = (
     "the disk has too little room to keep a flushed or dropped bucket, so 'ringwise undo' may restore nothing: "
     "back up before a flush, or enlarge the disk"
@@ -96,6 +99,13 @@ class FlushedData:
         self._unremoved: set[Path] = set()  # These notes and snapshots are being deleted, or that has failed.
         self.erasures = 0  # So many snapshots have given their space back.
         self._is_closed = False
+        # The undo of these flushes is unfinished. So they stay until the given wall-clock time, even if the disk needs room.
+        self._pinned = {
+            note.epoch: _wall_ms() + self._keep_ms for note, place in loaded if (place / note.pin_name).exists()
+        }
+        self._opened: tuple[int, OpenSnapshot] | None = (
+            None  # An undo reads this snapshot, of the note with this epoch.
+        )
         store.held.update(*(note.prefixes for note in self._held()))
 
     def resume(self, epoch: int) -> None:
@@ -111,12 +121,13 @@ class FlushedData:
         if self._saving is not None:
             self._saving.cancel()
             await asyncio.wait([self._saving])
+        self.close_snapshot()
         await self._worker.close()
 
     @property
     def takes_space(self) -> bool:
         """Returns whether it has files that it would give up, or is giving up, to make room."""
-        return bool(self._saved or self._removals or (self._saving and self._held()))
+        return bool(self._erasable_places() or self._removals or (self._saving and self._held()))
 
     @property
     def needed_free_bytes(self) -> int:
@@ -153,17 +164,19 @@ class FlushedData:
         self.notes[note.epoch] = note
         self._store.held.update(kept)
         if len(self.notes) > NOTES_MAX:
-            self._forget([least_needed([*self.notes.values()]).epoch])
+            self._forget([least_needed([*self.notes.values()], self._pinned).epoch])
         self._save_if_due()
 
     def measured(self, space: Space, *, is_outdated: bool = False) -> None:
         """Erases what is too old. Before the disk is low on space (S12), it also erases the oldest snapshot."""
-        self._space, now_ms = space, _wall_ms()
+        self._space = space
+        now_ms = _wall_ms()
         self._lacks_room = lacks_room(space, 0)
         self._warn_of_next_flush()
-        self._forget([note.epoch for note in self.notes.values() if note.wall_ms + self._keep_ms <= now_ms])
-        if self._lacks_room and not (self._removals or is_outdated) and (self.notes or self._store.held):
-            oldest = self._saved[min(self._saved)] if self._saved else None
+        self._forget([note.epoch for note in self.notes.values() if self._kept_until_ms(note) <= now_ms])
+        places = self._erasable_places()
+        if self._lacks_room and not (self._removals or is_outdated) and (places or self._store.held):
+            oldest = places[0] if places else None
             epochs = [epoch for epoch in self.notes if self._saved.get(epoch) == oldest]
             log.warning("flushes_erased", flushes=len(epochs), reason="the disk is low on space")
             self._forget(epochs)
@@ -188,17 +201,80 @@ class FlushedData:
 
     async def snapshot_of(self, flush: int) -> tuple[Path, Document]:
         """Returns the snapshot with the rows of a flush, as soon as there is one, and their topology. Raises Refused."""
-        epoch = next((note.epoch for note in self.notes.values() if note.before < flush <= note.epoch), 0)
+        epoch = self._epoch_of(flush)
         self.hurry()
         while epoch in self.notes and epoch not in self._saved:
             await asyncio.sleep(POLL_S)
         document = Document.decode(self.topology_of(epoch))
         return self._saved[epoch] / SNAPSHOT, document
 
+    # -- an undo
+
+    async def pin(self, flush: int) -> None:
+        """Keeps a saved flush until `unpin`, or for `--undo-minutes` after the last `renew_pin` or start of the node.
+
+        The restored keys take room on the disk, and must not make the node erase the only copy of the other keys. Raises
+        Refused and OSError.
+        """
+        epoch = self._epoch_of(flush)
+        if epoch not in self._saved:
+            raise Refused(NO_LONGER_KEPT)
+        self._pinned[epoch] = _wall_ms() + self._keep_ms
+        path = self._saved[epoch] / self.notes[epoch].pin_name
+        path.touch()
+        await self._run(partial(sync_path, path.parent))
+
+    def renew_pin(self, flush: int) -> None:
+        if (epoch := self._epoch_of(flush)) in self._pinned:
+            self._pinned[epoch] = _wall_ms() + self._keep_ms
+
+    def unpin(self, flush: int) -> None:
+        epoch = self._epoch_of(flush)
+        if self._pinned.pop(epoch, None) is not None:
+            self._unlink(self._saved[epoch] / self.notes[epoch].pin_name)
+
+    def is_short_of_room(self, flush: int) -> bool:
+        """Returns whether only its pin keeps this node from erasing a flush to make room."""
+        return self._lacks_room and self._epoch_of(flush) in self._pinned and not self.takes_space
+
+    def open(self, flush: int, engine: Engine, contents: bytes) -> OpenSnapshot:
+        """Lets an undo read the verified engine of a flush's snapshot. Call `close_snapshot` first. Raises Refused."""
+        epoch = self._epoch_of(flush)
+        if epoch not in self._saved:
+            raise Refused(NO_LONGER_KEPT)
+        self._opened = epoch, OpenSnapshot(engine, contents, self.notes[epoch].prefixes)
+        return self._opened[1]
+
+    def opened(self, flush: int) -> OpenSnapshot | None:
+        """Returns the snapshot of a flush, if it is open."""
+        return self._opened[1] if self._opened is not None and self._opened[0] == self._epoch_of(flush) else None
+
+    def close_snapshot(self) -> None:
+        """Has the worker close the open snapshot, if there is one."""
+        if self._opened is not None:
+            self._worker.submit(self._opened[1].give_up, _log_failure)
+        self._opened = None
+
+    async def await_files(self) -> None:
+        """Waits until the worker has done all that it was given so far."""
+        await self._run(lambda: None)
+
+    def _epoch_of(self, flush: int) -> int:
+        """Returns the epoch of the note that has a flush, or 0 if there is none."""
+        return next((note.epoch for note in self.notes.values() if note.before < flush <= note.epoch), 0)
+
+    def _kept_until_ms(self, note: FlushNote) -> int:
+        return max(note.wall_ms + self._keep_ms, self._pinned.get(note.epoch, 0))
+
+    def _erasable_places(self) -> list[Path]:
+        """Returns the directories of the snapshots without a pinned flush, the oldest first."""
+        pinned = {self._saved[epoch] for epoch in self._pinned}
+        return [place for _, place in sorted(self._saved.items()) if place not in pinned]
+
     def topology_of(self, epoch: int) -> bytes:
         """Returns the document from before the flush of a note. Raises Refused."""
         if epoch not in self.notes:
-            raise Refused("this node does not keep that flush any more")
+            raise Refused(NO_LONGER_KEPT)
         return self.notes[epoch].document
 
     async def erase(self) -> int:
@@ -251,7 +327,12 @@ class FlushedData:
         """Removes notes, and the snapshots that are left without one. Held rows stay until their next release."""
         for epoch in epochs:
             place = self._saved.pop(epoch, self._directory)
-            self._unlink(place / self.notes.pop(epoch).file_name)
+            note = self.notes.pop(epoch)
+            self._unlink(place / note.file_name)
+            if self._pinned.pop(epoch, None) is not None:
+                self._unlink(place / note.pin_name)
+            if self._opened is not None and self._opened[0] == epoch:
+                self.close_snapshot()
             if place != self._directory and place not in self._saved.values():
                 self._remove(partial(self._delete, place))
 
@@ -312,7 +393,7 @@ class FlushedData:
         if notes and place not in self._saved.values():
             self._remove(partial(self._delete, place))
         self._remove(partial(sync_path, self._directory), prefixes)
-        await self._run(lambda: None)  # The one thread has done both by then.
+        await self.await_files()
         self._saving, self._due_s = None, time.monotonic() + PAUSE_S
         self._save_if_due()
 

@@ -28,6 +28,7 @@ from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.runtime import log
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.last_backups import read_last_backups, write_last_backups
+from ringwise.runtime.undo_orders import UndoOrders
 from ringwise.runtime.worker import ThreadWorker, result_of
 from ringwise.server.jobs import Job, LastBackups
 from ringwise.server.node_interface import document_of
@@ -75,6 +76,7 @@ class NodeJobs:
     ) -> None:
         self.last: Job | None = None
         self.last_backups = read_last_backups(data_dir)
+        self.undo = UndoOrders(node, flushed, data_dir)
         self._node = node
         self._store = store
         self._engine = engine
@@ -191,13 +193,19 @@ class NodeJobs:
         return self._flushed.topology_of(epoch)
 
     def stage_flush(self, backup: str, flush: int) -> Job:
+        self.undo.check_idle()
         return self._start("undo", partial(self._stage_flush, backup, flush))
+
+    def open_flush(self, flush: int) -> Job:
+        self.undo.check_idle()
+        return self._start("undo", partial(self._open_flush, flush))
 
     def erase_flushes(self) -> Job:
         return self._start("erasure", self._erase_flushes)
 
     async def close(self) -> None:
         """Gives up the job, and waits for its present step."""
+        self.undo.stop()
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
@@ -288,9 +296,32 @@ class NodeJobs:
 
     async def _stage_flush(self, backup: str, flush: int, job: Job) -> None:
         snapshot, document = await self._flushed.snapshot_of(flush)
+        await self._close_flush()
         self._staged_flush = backup, await self._list_files(backup, document, snapshot, job)
         volume = await self._run(partial(volume_of, self._data_dir))
         job.result = {**job.result, "volume": volume.decode(), "needed_free_bytes": self._flushed.needed_free_bytes}
+
+    async def _open_flush(self, flush: int, job: Job) -> None:
+        """Pins, verifies and opens the snapshot of a flush. The job's result has the prefixes of the buckets with rows."""
+        flushed = self._flushed
+        snapshot, document = await flushed.snapshot_of(flush)
+        await flushed.pin(flush)
+        if (opened := flushed.opened(flush)) is None:
+            await self._close_flush()
+            engine = await self._run(partial(open_to_read, snapshot))
+            try:
+                verification = Verification(engine, live=prefixes_of(document))
+                await self._read_all(job, verification, 0.0)
+                opened = flushed.open(flush, engine, verification.contents)
+            except BaseException:
+                await self._run(engine.close)
+                raise
+        job.result = {"prefixes": [each.hex() for each in sorted(opened.prefixes)]}
+
+    async def _close_flush(self) -> None:
+        """Waits until no snapshot of a flush is open, since a process can open the file of a B-tree only once."""
+        self._flushed.close_snapshot()
+        await self._flushed.await_files()
 
     async def _erase_flushes(self, job: Job) -> None:
         job.result = {"flushes": await self._flushed.erase()}

@@ -282,6 +282,7 @@ class Process:
             part_commands=part_commands,
             slices=Slices(lambda: 1000 * time.perf_counter()),
             on_flush=flushed.hold,
+            kept_snapshot=flushed.opened,
         )
         node.copy_guard.start(disk_mark_file, secrets.token_bytes)
         flushed.resume(node.topology.epoch)

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.errors import Failure
+from ringwise.core.undo.order import Order, Progress
 from ringwise.wire.replies import Value
 
 
@@ -31,11 +32,30 @@ class LastBackups:
     complete_ms: int = 0
 
 
+class Undo(Protocol):
+    """Carries out the node's share of an undo (runtime/undo_orders.py)."""
+
+    def begin(self, order: Order) -> str:
+        """Begins an order, and returns its id. The order ends early if nobody asks for its progress. Raises Busy."""
+
+    def progress(self, flush: int, order_id: str) -> Progress:
+        """Keeps a flush for longer, and returns the progress of an order. A node without an order is asked with the id "".
+
+        Raises Refused if the node does not know the id.
+        """
+
+    def end(self, flush: int, *, is_finished: bool) -> None:
+        """Stops the order on a flush, and closes its snapshot. If the undo `is_finished`, the flush may be erased again."""
+
+
 class Jobs(Protocol):
     """Starts long jobs on the files of the node (runtime/jobs.py). Each method raises Busy while a job runs."""
 
     last: Job | None
     last_backups: LastBackups
+
+    @property
+    def undo(self) -> Undo: ...
 
     def hold(self, backup: str, document: Document) -> None:
         """Keeps the node from deleting any record until it has taken its snapshot for this backup (S8)."""
@@ -100,6 +120,9 @@ class Jobs(Protocol):
         """Starts a job that stages the snapshot with the rows that a FLUSHDB or FLUSHALL has removed, so that `read` can
         fetch it. The job's result lists the snapshot's files.
         """
+
+    def open_flush(self, flush: int) -> Job:
+        """Verifies the snapshot with the rows of a flush, and opens it for an undo. It stays while that undo is unfinished."""
 
     def erase_flushes(self) -> Job:
         """Starts a job that erases all data that the node has kept to undo a FLUSHDB or FLUSHALL."""

@@ -14,6 +14,7 @@
     python -m ringwise.sim --impatient                 200 seeds with clients that give up, and write again through another node
     python -m ringwise.sim --copies                    200 seeds in which a disk is put back, cloned or moved
     python -m ringwise.sim --healing                   200 seeds in which the cluster heals without an operator
+    python -m ringwise.sim --undo                      200 seeds in which a flush is undone, while nodes and the command die
     python -m ringwise.sim --crash-points              a power failure at each durable step of changes of the members
     python -m ringwise.sim --pairs 3                   stale reads for each pair of R and W
 
@@ -42,6 +43,7 @@ from ringwise.sim.mixed import run_across, run_mixed, run_races
 from ringwise.sim.notes import add_note, read_notes
 from ringwise.sim.quorum_pairs import count_stale_reads
 from ringwise.sim.simulator import Report, run
+from ringwise.sim.undo import run_undo
 
 UNCOUNTED_SHARE_MAX = 0.1  # A run fails if more histories have too few operations, faults or acknowledgements.
 GARBAGE_MIN = 200_000  # The garbage collector runs after so many allocations.
@@ -71,6 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--impatient", action="store_true", help="clients give up, and write through another node")
     parser.add_argument("--copies", action="store_true", help="a disk is put back, cloned or moved")
     parser.add_argument("--healing", action="store_true", help="the cluster heals without an operator")
+    parser.add_argument("--undo", action="store_true", help="a flush is undone, while nodes and the command die")
     parser.add_argument("--resume", type=Path, metavar="FILE", help="note each result here, and go on where it stopped")
     parser.add_argument("--trace", action="store_true", help="with one history: print every event")
     parser.add_argument("--key", default="", metavar="KEY", help="with --trace: only messages with this key")
@@ -86,6 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "mixed": run_mixed,
         "copies": run_copies,
         "healing": run_healing,
+        "undo": run_undo,
     }
     if kind := next((name for name in kinds if getattr(options, name)), None):
         if any(history.keywords.values()) or options.crash_points or options.crash_point:

@@ -35,6 +35,7 @@ from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.forgotten_timers import forgotten_timers, has_forgotten_phase
 from ringwise.sim.history import History, Violation
+from ringwise.sim.kept_flush import KeptFlush
 from ringwise.sim.network import LinkEnd, Network
 from ringwise.sim.nodes import EPOCH_MS, build_node
 from ringwise.sim.scheduler import Scheduler
@@ -148,6 +149,7 @@ class Machine:
         self.host = host or name
         self.disk = TornDisk(rng, partial(self.count_down, "step"))
         self.medium = Medium()
+        self.kept_flush = KeptFlush()
         self.up = False
         self.spare = False  # it belongs to no member, and does not start before it is to join
         self.paused = False
@@ -449,6 +451,7 @@ class Machine:
         )
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
+        self.kept_flush.start(store)
         self._node = node = build_node(
             WitnessedNode,
             member,
@@ -463,6 +466,7 @@ class Machine:
             last_stamp=store.stamp,
             merger=VirtualMerger(world, self._worker, rng),
             slices=simulated_slices(rng) if world.has_slices else None,
+            kept_flush=self.kept_flush,
         )
         node.witness = world.witness
         self._has_moved = topology.members.get(member.id, member).host != member.host

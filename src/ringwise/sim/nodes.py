@@ -16,6 +16,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.slices import Slices
 from ringwise.server.commands.table import forwarded_commands, part_commands
+from ringwise.sim.kept_flush import KeptFlush
 
 if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
     from ringwise.core.local.interface import Store
@@ -63,11 +64,13 @@ def build_node(
     save_topology: Callable[[bytes], None] = lambda _: None,
     merger: Merger | None = None,
     slices: Slices | None = None,
+    kept_flush: KeptFlush | None = None,
 ) -> N:
     """Returns a new node of the class `kind` that can run all commands.
 
     By default the node remembers no earlier run, and its random choices depend only on its name.
     """
+    kept = kept_flush or KeptFlush()
     return kind(
         member,
         topology,
@@ -83,4 +86,6 @@ def build_node(
         commands=forwarded_commands,
         part_commands=part_commands,
         slices=slices,
+        on_flush=kept.hold,
+        kept_snapshot=lambda _flush: kept.opened,
     )

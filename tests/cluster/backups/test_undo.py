@@ -9,13 +9,15 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
-from checks.durability.undo import check_mistake, has_notes, patiently, undo
+from checks.durability.undo import check_mistake, fill_strings, has_notes, patiently, undo, value_of
 from click.testing import CliRunner
-from harness.clients import call
+from harness.clients import call, client_of
+from harness.servers import takes_writes
 from harness.trials import Trial
 from tests.cluster.conftest import RINGWISE, until
 
 from ringwise.cli import cli
+from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.runtime.flushed_data import MARGIN_BYTES
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshots_in
 
@@ -69,7 +71,83 @@ def test_one_command_undoes_a_flushall(cluster, tmp_path):
     assert not [*cluster.data.glob("n*/flushed/*")]
 
 
-def test_an_undo_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
+@pytest.mark.parametrize("source", ["flush", "backup"])
+def test_a_merge_keeps_both_after_the_run_that_has_named_it(cluster, tmp_path, source):
+    def ask(*words):
+        return call(cluster.port, *words)
+
+    def run(*words, code=0):
+        command = ["undo", "--yes"] if source == "flush" else ["restore", tmp_path / "backups", "--bucket", 0]
+        return cluster.command(*command, *words, "--port", cluster.port, code=code)
+
+    players = [word for number in range(5_000) for word in (number, f"player {number:0>40}")]
+    jobs = [f"job {number:0>400}" for number in range(1_400)]
+    queues = {"short queue": jobs[:3], "queue": jobs[:600], "long queue": jobs}
+    patiently(lambda: ask("MSET", "visits", 100, "motto", "old", "other type", "text"))
+    ask("SET", "lock", "first", "NX")
+    for name in ("board", "quiet board"):
+        ask("ZADD", name, *players)
+    for name, elements in queues.items():
+        ask("RPUSH", name, *elements)
+    if source == "backup":
+        (tmp_path / "backups").mkdir()
+        cluster.command("backup", tmp_path / "backups", "--port", cluster.port)
+    ask("FLUSHALL")
+    for line in ("INCR visits", "SET motto new", "SET lock second NX", "ZADD board 1 newcomer", "SADD other%type a"):
+        ask(*(word.replace("%", " ") for word in line.split()))
+
+    assert "different: visits (bucket 0): it was written in the cluster; --merge keeps both" in run(code=4)
+    assert (ask("ZCARD", "board"), ask("ZCARD", "quiet board")) == (1, 5_000)
+    for name in queues:
+        ask("RPUSH", name, "new job")
+    said = run("--merge", code=4)
+    assert "2 of them merged; 2 newer strings stayed" in said and "another type" in said
+    assert "exclude each other" in run("--merge", "--replace", code=2)
+    ask("DEL", "other type")
+    for written in (1, 0):
+        result = json.loads(run("--merge", "--json"))
+        counts = result["buckets"][0] if source == "flush" else result
+        assert (counts["keys"], counts["written"], counts["merged"], counts["newer"]) == (7, written, 0, 2)
+    assert ask("MGET", "visits", "motto", "lock") == ["101", "new", "second"] and ask("ZCARD", "board") == 5_001
+    assert all(ask("LRANGE", name, 0, -1) == [*elements, "new job"] for name, elements in queues.items())
+    run("--replace")
+    assert ask("GET", "visits") == "100" and ask("ZCARD", "board") == 5_000
+
+
+def test_an_undo_goes_on_without_a_member_that_dies_and_its_flush_stays_until_it_is_finished(cluster, monkeypatch):
+    def undo_with(fault, code):
+        """The fault comes when the members have got their orders."""
+        faults = [fault]
+        with monkeypatch.context() as patch:
+            patch.setattr("ringwise.cli.undo_orders.time", Mock(sleep=lambda _: faults and faults.pop()()))
+            result = CliRunner().invoke(cli, ["undo", "--yes", "--port", str(cluster.port)])
+        assert result.exit_code == code, result.output
+        return result.output
+
+    def pins():
+        return {each.parents[2].name for each in cluster.data.glob("n*/flushed/*/*.pin")}
+
+    with client_of(cluster.port) as client:
+        fill_strings(client, 2_000)
+        cluster.kill(2)
+        fill_strings(client, 3_000)
+        patiently(partial(client.delete, "key:0"))
+        patiently(client.flushdb)
+    cluster.start_again(2)
+    until(lambda: all(patiently(partial(has_notes, port)) for port in cluster.ports.values()), "the notes of all")
+    undo_with(Mock(side_effect=KeyboardInterrupt), 1)
+    assert pins() == {"n1", "n2", "n3"}
+    assert "The undo is unfinished" in undo_with(partial(cluster.kill, 2, 3), 1)
+    cluster.start_again(2, 3)
+    until(lambda: all(map(takes_writes, cluster.ports.values())), "all to serve")
+    said = undo_with(partial(cluster.kill, 3), 0)
+    assert "n3: " in said and "2,999 keys" in said and pins() == {"n3"}
+    assert call(cluster.port, "MGET", "key:0", "key:2999") == [None, value_of(2_999)]
+
+
+def test_the_download_for_older_members_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr("ringwise.cli.undo.Format", Mock(KEPT_FLUSHES=Format.KEPT_FLUSHES, SAVED_VALUES=FORMAT + 1))
+
     def ask(*words):
         return patiently(lambda: call(cluster.port, *words))
 
@@ -91,7 +169,7 @@ def test_an_undo_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
         patch.setattr("shutil.disk_usage", lambda _: usage)
         assert "set TMPDIR" in failed_undo() and not [*downloads.iterdir()]
 
-    monkeypatch.setattr("ringwise.cli.undo.copy_bucket", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr("ringwise.cli.older_undo.copy_bucket", Mock(side_effect=KeyboardInterrupt))
     [command] = re.findall(r"^ +ringwise (restore .*)$", failed_undo(), re.MULTILINE)
     undo(cluster, "--erase", "--yes")
     cluster.command(*shlex.split(command))

@@ -343,6 +343,40 @@ def test_an_incremental_backup_of_the_version_before_is_restored(release, tmp_pa
         assert_the_user_has_its_rights(cluster.port)
 
 
+@pytest.mark.long
+def test_both_commands_undo_a_flush_during_and_after_the_upgrade(earlier, tmp_path):
+    _, last = earlier
+
+    def undo(version, *words):
+        line = [*version, servers.RINGWISE, "undo", "--yes", *words, "--port", str(nodes[0].port)]
+        return subprocess.run(line, capture_output=True, text=True)
+
+    def upgrade(node):
+        node.stop()
+        node.start()
+        until(node.takes_writes, f"{node.name} to serve")
+        until(lambda: all(int(info(each)["members_up"]) == 3 for each in nodes), "all to have their links")
+
+    def flush_and_undo(version):
+        run(nodes[0].port, ["0 FLUSHDB"])
+        assert (done := undo(version)).returncode == 0, done.stderr
+        assert differences(nodes[1].port, expected) == []
+
+    with ExitStack() as stack:
+        nodes = servers.serve(stack, tmp_path / "data", behind=last, count=3)
+        run(nodes[0].port, ["0 SET text old", "0 RPUSH list a b"])
+        expected = run(nodes[0].port, ["0 GET text", "0 LRANGE list 0 -1"])
+        upgrade(nodes[0])
+        flush_and_undo(())
+        flush_and_undo(last)
+        assert "--merge works when all members" in undo((), "--merge").stderr
+        for node in nodes[1:]:
+            upgrade(node)
+        flush_and_undo(last)
+        assert document_at(NodeClient("127.0.0.1", nodes[0].port, Credentials())).format > FORMAT_BEFORE
+        flush_and_undo(())
+
+
 def lineage_in(directory):
     with closing(OsDisk(directory, read_only=True)) as disk:
         return DiskMarkFile(disk).lineage

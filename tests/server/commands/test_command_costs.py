@@ -1,14 +1,18 @@
 """Each command of the table costs what it touches of a collection in pages, through an owner and through any other node."""
 
 from itertools import count
+from urllib.parse import quote
 
 import pytest
+from msgspec import msgpack
 from tests.server.race_cases import PAYLOAD
 from tests.server.racing import Racing
 
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.head import Generation
 from ringwise.core.data.collections.pages import Branch, Snapshot, reference_to
+from ringwise.core.data.types.or_set import MEMBER
+from ringwise.core.operations.saved_values import Member, SavedPart
 from ringwise.server.commands.table import TABLE
 from ringwise.sim.link import MemoryLink
 
@@ -65,6 +69,7 @@ ARGUMENTS = {
     "K BEFORE m n": "linsert",
     "K 1 -1": "ltrim",
     "K %00 set 0 m": "rw.load",
+    f"K {quote(msgpack.encode(SavedPart(MEMBER, 0, [Member(b'n')])))}": "rw.merge",
     f"K 0 {PAYLOAD} REPLACE": "restore",
     "K 1 SESSION s SEQ 1": "rw.incr",
     "strong TYPE K": "rw.at",

@@ -27,7 +27,7 @@ from ringwise.admin.transfer.entry import (
     Words,
 )
 from ringwise.admin.transfer.members import PAGE_MEMBERS, fits_one_record
-from ringwise.admin.transfer.replacement import TEMPORARY, Plan, is_temporary, stem_of, temporary_name
+from ringwise.admin.transfer.replacement import Plan, stem_of, temporary_name
 from ringwise.client import Client, commands
 from ringwise.client.errors import (
     ContextOvertaken,
@@ -41,6 +41,8 @@ from ringwise.client.errors import (
 from ringwise.client.pipeline import batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
 from ringwise.core.errors import START_MEMBERS
+from ringwise.core.operations.internal_keys import TEMPORARY, is_temporary
+from ringwise.core.operations.saved_values import SavedPart
 from ringwise.wire.replies import json_value
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
@@ -305,6 +307,11 @@ class BucketClient(Client):
             for (old, new), present in zip(failed, self.read([new.key for _, new in failed]), strict=True)
             if not _was_written(old, new, present)
         }
+
+    def merge(self, parts: list[tuple[bytes, SavedPart]]) -> list[int | Unwritten]:
+        """Merges each part into its key. Returns the `Verdict` on each, or else why the node has refused it."""
+        replies = self._ask([replacement.merge_command(key, part) for key, part in parts])
+        return [_reason(each) if isinstance(each, RingwiseError) else each for each in replies]
 
     def _needs_temporary(self, new: Entry) -> bool:
         if not new.versions:

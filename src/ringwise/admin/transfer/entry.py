@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from types import MappingProxyType
 from typing import NamedTuple, Protocol, TypeAlias
 
@@ -61,6 +61,8 @@ class Entry(NamedTuple):
     context: bytes = b""  # the causal context, if the key was read from the cluster
     refusal: str = ""  # why the key cannot be imported; it has no versions then
     sessions: bytes = b""  # for a counter in a backup, a context with the increments of RW.INCR that it includes
+    # For a list of a backup, this returns the position of the element with an index. A later merge recognizes it by that.
+    position_at: Callable[[int], bytes] | None = None
 
     def fingerprint(self) -> Fingerprint:
         if not self.versions:

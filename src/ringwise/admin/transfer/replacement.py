@@ -11,38 +11,40 @@ Invariants
 
 from __future__ import annotations
 
-import re
 import secrets
 from collections import defaultdict
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
 from typing import Any, TypeAlias
+
+from msgspec import msgpack
 
 from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version, Words
 from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_order, in_pages, sizes_of
 from ringwise.client.errors import InvalidRequest
 from ringwise.client.pipeline import BATCH_BYTES
+from ringwise.core.data.types.or_map import LIST
 from ringwise.core.data.types.stream_rows import ENTRIES, GROUPS
+from ringwise.core.operations.internal_keys import TEMPORARY, TEMPORARY_DIGITS
+from ringwise.core.operations.saved_values import Member, SavedPart
 
 # It yields commands that may be applied in any order, and gets their replies. It may raise InvalidRequest.
 Plan: TypeAlias = Generator[list[Words], list[Any], None]
 
-TEMPORARY = b":ringwise-import:"
 TEMPORARY_MS = 3_600_000  # after its last write: far longer than an import waits for a cluster
+PIECE_BYTES = 1024 * 1024  # Every node accepts an argument of this size.
 SIBLINGS_BYTES_MAX = 16 * 1024 * 1024  # in one command: half of what a node takes
-_RANDOM_DIGITS = 16
-is_temporary = re.compile(rb"%b[0-9a-f]{%d}\Z" % (TEMPORARY, _RANDOM_DIGITS)).search
 
 
 def temporary_name(key: bytes, key_bytes_max: int) -> bytes:
     """It begins as the key does, so it has the same hash tag, and a user with the right to a prefix may write it."""
-    ending = TEMPORARY + secrets.token_hex(_RANDOM_DIGITS // 2).encode()
+    ending = TEMPORARY + secrets.token_hex(TEMPORARY_DIGITS // 2).encode()
     return key[: key_bytes_max - len(ending)] + ending
 
 
 def stem_of(temporary: bytes) -> bytes:
     """What all temporary names of one key share."""
-    return temporary[:-_RANDOM_DIGITS]
+    return temporary[:-TEMPORARY_DIGITS]
 
 
 def fits_one_command(entry: Entry) -> bool:
@@ -58,16 +60,24 @@ def deletion(old: Entry) -> Plan:
 
 
 def at_once(new: Entry, expected: bytes) -> Plan:
-    """`expected`: the context that the key must still have; empty: any."""
+    """Yields the one command that writes an entry. `expected` is the context that the key must still have, or empty for any."""
     visible = new.versions[0]
+    kind = visible.type.encode()
     if visible.type == "string":
         words = _string_words(new)
+    elif new.position_at is not None:
+        kind = b"entries"
+        words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_with_positions(visible, new.position_at))]
     else:
         words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_member_words(visible))]
-    yield [(b"RW.LOAD", new.key, expected, visible.type.encode(), *words)]
+    yield [(b"RW.LOAD", new.key, expected, kind, *words)]
 
 
 def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
+    """Yields the commands that collect an entry in a temporary key, and then put it in the place of its key.
+
+    `expected` is the context that the key must still have, or empty for any.
+    """
     version = new.versions[0]
     last_word = b"%d" % new.versions[0].expiry_ms
     if version.type == "string":
@@ -75,8 +85,13 @@ def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
         words.add(_string_words(new))
         version = Version("list", words.members)
         last_word = b"STRING"
-    yield from _fill(temporary, version)
+    yield from _fill(temporary, version, new.position_at)
     yield [(b"RW.PLACE", temporary, new.key, expected, last_word)]
+
+
+def merge_command(key: bytes, part: SavedPart) -> Words:
+    encoded = msgpack.encode(part)
+    return b"RW.MERGE", key, *(encoded[at : at + PIECE_BYTES] for at in range(0, len(encoded), PIECE_BYTES))
 
 
 def for_release_0_5(old: Entry, new: Entry, temporary: bytes, has_ttl: bool) -> Plan:
@@ -94,14 +109,19 @@ def for_release_0_5(old: Entry, new: Entry, temporary: bytes, has_ttl: bool) -> 
         yield [(b"PERSIST", new.key)]
 
 
-def _fill(temporary: bytes, version: Version) -> Plan:
+def _fill(temporary: bytes, version: Version, position_at: Callable[[int], bytes] | None = None) -> Plan:
+    """Yields the commands that give a temporary key this value, and renew its expiry. Raises InvalidRequest if it gets lost."""
     renewal = (b"PEXPIRE", temporary, b"%d" % TEMPORARY_MS)
     if isinstance(version.value, bytes):
         yield [(b"RW.PFLOAD", temporary, version.value), renewal]
         return
     commands = COLLECTIONS[version.type]
     sent = 0
-    for words in _in_parts(_member_words(version)):
+    for words in _in_parts(_member_words(version) if position_at is None else _with_positions(version, position_at)):
+        if position_at is not None:
+            members = list(map(Member, words[::2], words[1::2]))
+            yield [merge_command(temporary, SavedPart(LIST.entry, 0, members)), renewal]
+            continue
         replies = yield [(commands.add, temporary, *words), renewal]
         sent += len(words)
         if version.type == "list" and replies[0] > sent:  # the push was applied twice
@@ -111,6 +131,11 @@ def _fill(temporary: bytes, version: Version) -> Plan:
         raise InvalidRequest("its temporary copy was evicted or deleted; run the command again")
     for expiries in _expiry_commands(temporary, version.field_expiries):
         yield [*expiries, renewal]
+
+
+def _with_positions(version: Version, position_at: Callable[[int], bytes]) -> Iterator[Words]:
+    """Yields the position and the element of each entry of a list."""
+    return ((position_at(index), *words) for index, words in enumerate(_member_words(version)))
 
 
 def _string_words(entry: Entry) -> list[bytes]:

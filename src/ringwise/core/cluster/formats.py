@@ -26,6 +26,7 @@ class Format(IntEnum):
     BULK_ROWS = 17  # 0.9.0: a donor sends the rows of its slots as they are stored (T4)
     NAMED_SLOTS = 17  # 0.9.0: members tell each other which slots their maps for cluster clients give them (R9)
     PART_HASHES = 17  # 0.9.0: owners compare the parts of a large Merkle leaf by their hashes (R5)
+    SAVED_VALUES = 17  # 0.9.0: nodes carry out an undo among themselves, and merge saved values into present keys (S13)
     SLOT_DROPS = 17  # 0.9.0: owners tell their handover roots, and a store hides the slots that it drops (T4)
 
 

@@ -6,6 +6,11 @@ import re
 
 is_internal_key = re.compile(rb"(?:decision|\{[^}]+\}receipt):([0-9a-f]{20}):([0-9a-f]+):[0-9a-f]+").fullmatch
 
+# An import collects a large value in a temporary key, whose name ends with this and with random digits (S8).
+TEMPORARY = b":ringwise-import:"
+TEMPORARY_DIGITS = 16
+is_temporary = re.compile(rb"%b[0-9a-f]{%d}\Z" % (TEMPORARY, TEMPORARY_DIGITS)).search
+
 
 def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
     """Returns the key of a transaction's decision. `run` has the id and the incarnation of the client's node, and `chance` is

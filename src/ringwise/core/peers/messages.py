@@ -390,6 +390,32 @@ class RowsReply(Answer, frozen=True, tag=261):
     requests: int  # It grows while the sender serves clients.
 
 
+class GetKeptContents(_Request, frozen=True, tag=300):
+    """Asks for a piece of the table of contents of the snapshot that keeps a flush (core/undo/kept_rows.py)."""
+
+    flush: int
+    offset: int
+
+
+class KeptContents(Answer, frozen=True, tag=301):
+    refused: int
+    piece: bytes  # It is empty behind the end of the table.
+
+
+class GetKeptRows(_Request, frozen=True, tag=302):
+    """Asks for the next rows of some sections of that snapshot, from a storage key on."""
+
+    flush: int
+    sections: list[bytes]
+    start: bytes
+
+
+class KeptRows(Answer, frozen=True, tag=303):
+    refused: int
+    batch: RowBatch  # It has the pages of large collections as rows, under the storage keys that they have in the snapshot.
+    next_start: bytes  # It is empty after the last row.
+
+
 class Gossip(_Message, frozen=True, tag=14):
     """A packet of the membership protocol (R6) that must arrive, or is too long for a datagram."""
 

@@ -16,7 +16,7 @@ _ADDED = {
     "dangerous": (
         "client|list client|no-evict client|unpause flushall flushdb info keys restore role rw.hot sentinel sort sort_ro"
     ),
-    "keyspace": "dbsize flushall flushdb rw.del rw.dump rw.dumpcopy rw.explain rw.load rw.place",
+    "keyspace": "dbsize flushall flushdb rw.del rw.dump rw.dumpcopy rw.explain rw.load rw.merge rw.place",
     "fast": "dbsize",
     "blocking": "wait",
     "write": "function|delete function|flush function|load",

@@ -104,6 +104,7 @@ _OTHERS: dict[str, Declaration] = {
     "bitop": on("set", _SECOND),
     "bitfield": on("setbit"),
     "rw.load": lambda line: [(line[1], "set" if _has(b"STRING", line[3:4]) else "restore")],
+    "rw.merge": lambda line: [(line[1], "restore")],
     "rw.place": lambda line: [(line[2], "restore"), (line[1], "del")],
     "rw.pfload": on("pfmerge"),
     "decr decrby incr rw.incr": on("incrby"),

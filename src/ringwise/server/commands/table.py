@@ -524,13 +524,16 @@ TABLE = CommandTable((
          "Shows the progress or the result of a backup, a verification or a compaction: id"),
     _row("rw.load", -6, "write denyoom noscript", ONE_KEY, load.rw_load,
          "Replaces a key unless it has changed since the context, which may be empty, for `ringwise import`: "
-         "key context type expiry member … | key context STRING sessions value mime flags expiry …"),
+         "key context type expiry member … | key context ENTRIES expiry position element … | "
+         "key context STRING sessions value mime flags expiry …"),
     _row("rw.members", -1, ABOUT, NO_KEYS, members.rw_members,
          "Returns host:port of every member (grouped with DATACENTERS), or changes the members: "
          "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | PLAN REGROUP | REGROUP | "
          "LEAVE name | REMOVE name | LEAVE-MACHINE name | REMOVE-MACHINE name | "
          "REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | RECOVER name … | "
          "WEIGHT name w | RACK rack name … | PACE keys | HEAL seconds | ABORT"),
+    _row("rw.merge", -3, "write denyoom noscript", ONE_KEY, load.rw_merge,
+         "Merges a part of a saved value into a key, for `ringwise restore --bucket --merge`: key piece …"),
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,
          "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
     _row("rw.place", 5, "write noscript", (1, 2, 1), load.rw_place,
@@ -548,7 +551,8 @@ TABLE = CommandTable((
          "COMMIT name stream position note | FORGET name | LOAD name offset size bytes | VERIFY name | "
          "END name [users] | BUCKET name source target"),
     _row("rw.undo", -2, "admin", NO_KEYS, backup.rw_undo,
-         "Runs a phase of `ringwise undo`: LIST | TOPOLOGY epoch | STAGE name flush | ERASE"),
+         "Runs a phase of `ringwise undo`: LIST | TOPOLOGY epoch | STAGE [name] flush | RESTORE order | "
+         "PROGRESS flush id | STOP flush | FINISH flush | ERASE"),
     _row("rw.xdump", 2, "readonly", ONE_KEY, dump.rw_xdump, "Returns a stream with its groups, for `ringwise export`"),
     _row("rw.xload", -3, "write denyoom", ONE_KEY, dump.rw_xload, "Adds what RW.XDUMP has returned, for `ringwise import`"),
     _row("sadd", -3, "write denyoom fast", ONE_KEY, sets.sadd, "Adds members, and returns how many are new"),

@@ -3,7 +3,9 @@
     flushed/57.note                  the rows of this flush are *held*: they are still in the store, which does not purge them
             k3j9x2/41.note           these flushes are *saved*
                    42.note
+                   42.pin            an undo of this flush is unfinished
                    snapshot/ …       the engines with their rows, as in a backup
+            undo/fetched             an undo that runs has fetched these rows from other members
 
 Invariant: the store has all rows of a note that lies outside of a directory. So a note is moved or removed, durably, before
 its rows are purged. A note that a power cut loses only makes this node count as one without a copy.
@@ -13,7 +15,7 @@ from __future__ import annotations
 
 import shutil
 from collections import Counter
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Collection, Container, Generator, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -33,6 +35,7 @@ from ringwise.storage.memtable.purge import range_of
 
 DIRECTORY = "flushed"
 SNAPSHOT = "snapshot"
+FETCHED = Path("undo", "fetched")  # A start removes its directory, since that has no note.
 NOTES_MAX = 32
 NEWEST_KEPT = 8  # However small they are, so many of the latest flushes stay.
 SLOTS_AT_ONCE = 256
@@ -77,6 +80,11 @@ class FlushNote(msgspec.Struct, frozen=True):
     def file_name(self) -> str:
         return f"{self.epoch}{_NOTE}"
 
+    @property
+    def pin_name(self) -> str:
+        """Returns the name of the empty file that lies beside the note while an undo of its flush is unfinished."""
+        return f"{self.epoch}.pin"
+
 
 def write_note(directory: Path, note: FlushNote) -> None:
     """Writes it without a sync. Raises OSError."""
@@ -98,16 +106,16 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
     return sorted(found, key=lambda each: each[0].epoch)
 
 
-def least_needed(notes: list[FlushNote]) -> FlushNote:
+def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNote:
     """Chooses the note that goes if there are too many: the smallest, where each flush of the same buckets halves the size.
 
     So a test suite displaces its own flushes, whether it uses one bucket again and again, or many small ones. `notes` are in
-    the order of their epochs.
+    the order of their epochs. A note with one of the `pinned` epochs goes last.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]
     counts = Counter(names)
     weights = [(1 + note.size_bytes) / 2 ** counts[name] for note, name in zip(notes, names, strict=True)]
-    return notes[min(range(len(notes) - NEWEST_KEPT), key=weights.__getitem__)]
+    return notes[min(range(len(notes) - NEWEST_KEPT), key=lambda at: (notes[at].epoch in pinned, weights[at]))]
 
 
 def vote_rows(engine: Engines) -> Pairs:

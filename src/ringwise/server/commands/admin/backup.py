@@ -8,11 +8,13 @@ from functools import partial
 import msgspec
 
 from ringwise.core.cluster.document import Document, User
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore, layout_of
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
 from ringwise.core.fibers import wait
 from ringwise.core.transfer.task_notes import TaskNote, decode_note
+from ringwise.core.undo.order import Order
 from ringwise.server.access.rules import Account
 from ringwise.server.access.users_file import checked_name
 from ringwise.server.errors import SYNTAX, CommandError
@@ -146,11 +148,33 @@ def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
             return _jobs(call).flushes()
         case b"TOPOLOGY", [epoch]:
             return _jobs(call).topology_before(integer_of(epoch, least=1))
-        case b"STAGE", [name, flush]:
+        case b"STAGE", [flush]:
+            return _jobs(call).open_flush(integer_of(flush, least=1)).id
+        case b"RESTORE", [order]:
+            if not call.node.topology.allows(Format.SAVED_VALUES):
+                raise Busy("this node has not heard yet that all members are upgraded")
+            return _jobs(call).undo.begin(_order_in(order))
+        case b"PROGRESS", [flush, order_id]:
+            progress = _jobs(call).undo.progress(integer_of(flush, least=1), order_id.decode("utf-8", "replace"))
+            return msgspec.msgpack.encode(progress)
+        case b"STOP" | b"FINISH" as step, [flush]:
+            _jobs(call).undo.end(integer_of(flush, least=1), is_finished=step == b"FINISH")
+            return DONE
+        case b"STAGE", [name, flush]:  # T6: the command of 0.8.0 downloads the snapshot, as cli/older_undo.py does.
             return _jobs(call).stage_flush(_name(name), integer_of(flush, least=1)).id
         case b"ERASE", []:
             return _jobs(call).erase_flushes().id
     raise CommandError(SYNTAX)
+
+
+def _order_in(packed: bytes) -> Order:
+    try:
+        order = msgspec.msgpack.decode(packed, type=Order)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise Refused("this is no order of an undo; use 'ringwise undo'") from error
+    if not order.keepers or order.slots != sorted(set(order.slots)):
+        raise Refused("an order names at least one member, and its slots ascend; use 'ringwise undo'")
+    return order
 
 
 def rw_compact(call: Call) -> None:

@@ -1,25 +1,31 @@
-"""RW.LOAD and RW.PLACE: how `ringwise import` and `restore --bucket` replace a key in one step (core/operations/load.py)."""
+"""Has the commands by which `ringwise import` and `restore --bucket` write keys.
+
+RW.LOAD and RW.PLACE replace a key in one step (core/operations/load.py). RW.MERGE adds to it (core/operations/saved_merge.py).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
 
-from msgspec import msgpack
+from msgspec import MsgspecError, msgpack
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.counter import is_session
-from ringwise.core.data.types.or_map import HASH, LIST, SORTED, score_bytes
+from ringwise.core.data.types.or_list import EDITED, is_position
+from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM, entry_of, score_bytes
 from ringwise.core.data.types.or_set import MEMBER
-from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit, WrongType
+from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit, ValueTooLong, WrongType
 from ringwise.core.fibers import wait
-from ringwise.core.operations.copy import copied_values
+from ringwise.core.operations.copy import copied_entries, copied_values
 from ringwise.core.operations.large_copy import content_of
-from ringwise.core.operations.load import load_collection, load_staged, load_strings
+from ringwise.core.operations.load import load_collection, load_entries, load_staged, load_strings
+from ringwise.core.operations.saved_merge import decode_part, is_valid, merge_part
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections.sorted_sets import score_in
 from ringwise.server.commands.keys.versions import content_type_of
@@ -33,6 +39,7 @@ from ringwise.server.execute.shapes import plan
 from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Value
 
+_NO_PART = "ERR this is no part of a saved value; use 'ringwise restore --bucket --merge'"
 WORDS_MAX = 4_000  # of a value: a few milliseconds
 
 
@@ -49,11 +56,40 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
         raise OverLimit(f"RW.LOAD takes a value of at most {WORDS_MAX} arguments")
     if kind.lower() == b"string":
         view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
+    elif kind.lower() == b"entries":
+        _check_format(view)
+        view.ask(key, load_entries, expected, view.collection_bytes_max, integer_of(head, least=0), *_entries(words))
     else:
         expiry_ms = integer_of(head, least=0)
         (role, values) = _collection(kind.lower(), words)
         view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role.encode(), *values)
     return DONE
+
+
+@plan(apart_if=always)
+def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
+    """Runs RW.MERGE, which merges one `SavedPart` into a key, and replies with the number of a `Verdict`.
+
+    The part comes in pieces, because it may have a value of the greatest size that an argument can have.
+    """
+    _check_format(view)
+    encoded = b"".join(pieces)
+    try:
+        part = decode_part(encoded)
+    except (MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise CommandError(_NO_PART) from error
+    if len(part.members) > WORDS_MAX or not is_valid(part):
+        raise CommandError(_NO_PART)
+    _sessions(part.sessions)
+    for _, content_type, flags, _ in part.siblings:
+        content_type_of(view, content_type.encode())
+        if flags > FLAGS_MAX:
+            raise CommandError(_NO_PART)
+    values = [each[0] for each in part.siblings] + [word for each in part.members for word in (each.name, each.value)]
+    longest = max(map(len, values))
+    if longest > view.node.config.value_bytes_max and part.role not in (STREAM.entry, hyperloglog.ESTIMATE):
+        raise ValueTooLong(longest, view.node.config.value_bytes_max)
+    return view.ask(key, merge_part, view.collection_bytes_max, encoded)
 
 
 @plan(reads=True, apart_if=always)
@@ -94,6 +130,11 @@ def _place_collection(
         if staged is not None:
             view.ask(key, load_staged, expected, staged.actor, expiry_ms)
             return
+    if shown.content_type == LIST.entry and view.node.topology.allows(Format.SAVED_VALUES):
+        _check_size(record)
+        entries = view.at_length(copied_entries, record, view.wall_ms)
+        view.ask(key, load_entries, expected, view.collection_bytes_max, expiry_ms, *entries)
+        return
     role = shown.content_type.encode()
     values = _values(view, record, shown)
     view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
@@ -101,9 +142,30 @@ def _place_collection(
 
 def _values(view: View, record: bytes, shown: Sibling) -> list[bytes]:
     """Returns the contents of a collection as the arguments of a step. Raises CopyTooLarge if they do not fit into one step."""
+    _check_size(record)
+    return view.at_length(copied_values, record, shown, view.wall_ms)
+
+
+def _check_size(record: bytes) -> None:
     if size_of(record) > WHOLE_BYTES_MAX:
         raise CopyTooLarge(WHOLE_BYTES_MAX)
-    return view.at_length(copied_values, record, shown, view.wall_ms)
+
+
+def _check_format(view: View) -> None:
+    if not view.node.topology.allows(Format.SAVED_VALUES):
+        raise CommandError("ERR this works when all members run 0.9.0 or later")
+
+
+def _entries(words: Sequence[bytes]) -> list[bytes]:
+    """Returns the entries of a list for words that are a position and an element in turn. Raises CommandError."""
+    positions = words[::2]
+    if (
+        len(words) % 2
+        or len(set(positions)) < len(positions)
+        or not all(is_position(each, EDITED) for each in positions)
+    ):
+        raise CommandError(SYNTAX)
+    return [entry_of(*pair) for pair in zip(positions, words[1::2], strict=True)]
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:

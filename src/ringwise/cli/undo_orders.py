@@ -1,0 +1,184 @@
+"""Has the members write a flush back among themselves, and follows their progress (S13). No row passes through the command.
+
+    STAGE on the members that keep it ─▶ for each bucket: RESTORE with a share of the slots, PROGRESS until all end ─▶ FINISH
+
+If a member fails, its unfinished slots go to the others, provided that they still have every write.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import click
+import msgspec
+
+from ringwise.admin.flushes import Flush, KeptBucket
+from ringwise.admin.node_client import CallError, NodeClient
+from ringwise.cli.jobs import (
+    POLL_S,
+    THREADS,
+    TIMEOUT_S,
+    ask_all,
+    document_at,
+    failure_text,
+    patiently,
+    run_jobs,
+    share_progress,
+)
+from ringwise.cli.output import warn
+from ringwise.cli.saved_buckets import Result, target_bucket
+from ringwise.cli.undo_members import Members
+from ringwise.core.cluster.bucket_rules import find
+from ringwise.core.cluster.document import BucketRules, Document, Member
+from ringwise.core.cluster.ring import slots_of_bucket
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.undo.order import SLOTS_AT_ONCE_MAX, Mode, Order, Progress, Tally, share_out
+
+BYTES_AT_ONCE = (
+    64 * 1024 * 1024
+)  # A member takes the slots for about so much data together, and may have to fetch them.
+UNFINISHED = "The undo is unfinished, and the members keep the flush for it"
+
+
+def undo_at_nodes(
+    flush: Flush,
+    document: Document,
+    members: Members,
+    target: str | None,
+    mode: Mode,
+    partial: bool,
+    node: NodeClient,
+    report: Callable[[Result], None],
+) -> None:
+    """Has the members write the buckets of a flush back, and reports each. `document` is the topology from before the flush.
+
+    Raises ClickException, CallError and TransferError.
+    """
+    number = str(flush.number)
+    ending = "STOP"
+    try:
+        staged = run_jobs(members.keeping(flush), members.failures, "verifying", "RW.UNDO", "STAGE", number)
+        stored = {bytes.fromhex(prefix) for each in staged.values() for prefix in each["prefixes"]}
+        if not staged:
+            raise click.ClickException(f"{failure_text(members.failures)}. Nothing was restored")
+        if text := members.check(flush, document, partial):
+            warn(text)
+        left_out = 0
+        for bucket in flush.buckets:
+            undo = _BucketUndo(flush, bucket, document, members, mode, partial)
+            label = target or bucket.label
+            if bucket.prefix in stored or bucket.is_worth_undoing:
+                with target_bucket(node, f"flush-{number}", undo.rules, label):
+                    tally = undo.run(label, node)
+                report(Result.of(label, tally, mode, node))
+                left_out += tally.left_out
+        ending = "STOP" if left_out else "FINISH"
+    finally:
+        # A member that does not hear this stops by itself, and keeps the flush for longer.
+        ask_all(members.clients, members.failures.copy(), "RW.UNDO", ending, number)
+
+
+class _BucketUndo:
+    """Gives the members orders for one flushed bucket, until all its slots are done."""
+
+    def __init__(
+        self, flush: Flush, bucket: KeptBucket, document: Document, members: Members, mode: Mode, partial: bool
+    ) -> None:
+        self.rules = bucket.rules_in(document)
+        self._flush = flush
+        self._bucket = bucket
+        self._document = document
+        self._members = members
+        self._mode = mode
+        self._partial = partial
+        self._slots = slots_of_bucket(self.rules.number)
+        self._left = set(self._slots)
+
+    def run(self, label: str, node: NodeClient) -> Tally:
+        """Has the keys written into the bucket with this label, and returns what has become of them. Raises ClickException."""
+        present = document_at(node)
+        if (target := find(present, label)) is None:
+            raise click.ClickException(f"bucket {label} was dropped meanwhile. {UNFINISHED}: run the command again")
+        tally = Tally()
+        with share_progress(f"restoring {label}") as show:
+            while self._left:
+                failed_before = len(self._members.failures)
+                orders = self._orders(present, target)
+                reports = self._follow(orders, show)
+                for member, progress in reports.items():
+                    tally.add(progress.tally)
+                    self._left.difference_update(orders[member].slots[: progress.slots])
+                self._judge(reports, failed_before)
+        return tally
+
+    def _orders(self, present: Document, target: BucketRules) -> dict[Member, Order]:
+        """Returns an order for each member that is to work on some of the unfinished slots."""
+        members = self._members
+        working = {each.id: each for each in members.clients if each not in members.failures}
+        keepers = [each.id for each in members.keeping(self._flush._replace(buckets=[self._bucket]))]
+        if not keepers:
+            raise click.ClickException(f"{failure_text(members.failures)}. {UNFINISHED}: start what is down")
+        topology = Topology()
+        # In a bucket with other slots, the keys have other owners. Then the members that have the rows do the work.
+        topology.install(present if slots_of_bucket(target.number) == self._slots else self._document)
+        at_once = max(1, min(SLOTS_AT_ONCE_MAX, BYTES_AT_ONCE * len(self._slots) // max(1, self._bucket.size_bytes)))
+        head = self._flush.number, self._document.encode(), self._bucket.prefix, keepers
+        prefix = BucketIncarnation(target.number, target.incarnation).prefix
+        shares = share_out(sorted(self._left), topology, working, keepers)
+        return {working[each]: Order(*head, slots, at_once, prefix, self._mode) for each, slots in shares.items()}
+
+    def _follow(self, orders: Mapping[Member, Order], show: Callable[[float], None]) -> dict[Member, Progress]:
+        """Gives the orders, and waits until each has ended or its member has failed. Returns the last progress of each.
+
+        It returns early if a member has an error that the others cannot make up for.
+        """
+        members = self._members
+        ids = self._ask(orders, lambda member: ("RESTORE", msgspec.msgpack.encode(orders[member])))
+        reports = {member: Progress() for member in ids}
+        while any(not each.has_ended and member not in members.failures for member, each in reports.items()):
+            time.sleep(POLL_S)
+            asked = self._ask(
+                members.clients, lambda member: ("PROGRESS", str(self._flush.number), ids.get(member, ""))
+            )
+            reports |= {member: msgspec.msgpack.decode(asked[member], type=Progress) for member in asked.keys() & ids}
+            if any(each.error and not each.failed_keeper for each in reports.values()):
+                break
+            show(1 - (len(self._left) - sum(each.slots for each in reports.values())) / len(self._slots))
+        return reports
+
+    def _judge(self, reports: Mapping[Member, Progress], failed_before: int) -> None:
+        """Notes the members whose snapshots have failed. Raises ClickException if the undo cannot go on."""
+        members = self._members
+        if errors := {member: each.error for member, each in reports.items() if each.error and not each.failed_keeper}:
+            raise click.ClickException(f"{failure_text(errors)}. {UNFINISHED}: run the command again")
+        reasons = {each.failed_keeper: each.error for each in reports.values()}
+        for member in members.clients:
+            if member.id in reasons:
+                members.failures.setdefault(member, reasons[member.id])
+        if self._left and len(members.failures) > failed_before:
+            warn(
+                members.check(self._flush, self._document, self._partial, UNFINISHED) or failure_text(members.failures)
+            )
+
+    def _ask(
+        self, asked: Iterable[Member], words_for: Callable[[Member], tuple[str | bytes, ...]]
+    ) -> dict[Member, Any]:
+        """Sends RW.UNDO to those of these members that have not failed, and returns the replies. It notes new failures."""
+        members = self._members
+
+        def ask(member: Member) -> Any:
+            return patiently(lambda: members.clients[member].call("RW.UNDO", *words_for(member), timeout_s=TIMEOUT_S))
+
+        with ThreadPoolExecutor(THREADS) as pool:
+            requests = {member: pool.submit(ask, member) for member in asked if member not in members.failures}
+        replies = {}
+        for member, request in requests.items():
+            try:
+                replies[member] = request.result()
+            except CallError as error:
+                members.failures[member] = error.reason
+        return replies

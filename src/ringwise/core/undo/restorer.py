@@ -1,0 +1,135 @@
+"""Carries out an order of `ringwise undo`: this node writes back what a flushed bucket had in some slots (S13).
+
+    the tables of contents of all snapshots ─▶ for a few slots at a time:
+        fetch the sections that differ from this node's own ─▶ merge all copies, as for a backup ─▶ writer.py
+
+The old copies are merged before anything is written, because an owner that has missed a deletion still has the value.
+
+The node keeps nothing on its disk about an order. If it crashes, the command gives the unfinished slots to other members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from ringwise.core.cluster.document import NodeId
+from ringwise.core.data.row_batch import RowBatch
+from ringwise.core.jobs.job import Job, never
+from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.undo.kept_rows import DonorFailed, fetch_contents, fetch_rows
+from ringwise.core.undo.order import Order, Progress, Tally
+from ringwise.core.undo.writer import KeyWriter, Means, Stopped
+
+T = TypeVar("T")
+
+
+class NotFetched(Exception):
+    """The merge needs sections of a member's snapshot that this node does not have."""
+
+    def __init__(self, donor: NodeId, sections: list[bytes]) -> None:
+        self.donor = donor
+        self.sections = sections
+
+
+class OldCopies(Protocol):
+    """Merges the snapshots of all members (storage/backups/old_copies.py). Call its methods in a worker."""
+
+    def open(self, contents: Mapping[NodeId, bytes]) -> None:
+        """Begins with the tables of contents of the other members."""
+
+    def lacking(self, slots: Sequence[int]) -> dict[NodeId, list[bytes]]:
+        """Returns the sections that `records` is known to need for these slots, by the member that has them."""
+
+    def add(self, donor: NodeId, batch: RowBatch) -> None:
+        """Keeps rows of a member's snapshot."""
+
+    def complete(self, donor: NodeId, sections: Sequence[bytes]) -> None:
+        """Notes that all rows of these sections were added."""
+
+    def records(self, slots: Sequence[int]) -> Iterator[tuple[bytes, bytes]]:
+        """Yields each key of the flushed bucket in these slots, with its merged record. Raises NotFetched and DonorFailed."""
+
+    def forget(self) -> None:
+        """Removes all added rows."""
+
+    def close(self) -> None: ...
+
+
+class Restorer(NodeProtocol):
+    """Starts the jobs that carry out orders. They do not hold up quiescence (V8), because they store no old record."""
+
+    def __init__(self, shared: SharedState, means: Means) -> None:
+        super().__init__(shared)
+        self._means = means
+
+    def start(self, order: Order, copies: OldCopies, why_stop: Callable[[], str]) -> Progress:
+        """Begins the work, and returns its progress, which changes until it `has_ended`.
+
+        The work ends early if `why_stop` returns a reason. It closes `copies`.
+        """
+        progress = Progress()
+
+        def check() -> None:
+            if reason := why_stop():
+                raise Stopped(reason)
+
+        def run(job: Job) -> None:
+            work = _Work(self._shared, job, order, copies, check)
+            try:
+                work.run(KeyWriter(self._shared, self._means, job, order, check), progress)
+            except DonorFailed as error:
+                progress.failed_keeper = error.donor
+                progress.error = str(error)
+            except Exception as error:  # The engines raise bare Exception. Each step was whole, so the node goes on.
+                progress.error = str(error) or repr(error)
+            work.compute(copies.close)
+            progress.has_ended = True
+
+        self._shared.jobs.start(run, holds_records=never)
+        return progress
+
+
+class _Work(NodeProtocol):
+    """Carries out one order, on the fiber of its job."""
+
+    def __init__(
+        self, shared: SharedState, job: Job, order: Order, copies: OldCopies, check: Callable[[], None]
+    ) -> None:
+        super().__init__(shared)
+        self._job = job
+        self._order = order
+        self._copies = copies
+        self._check = check
+
+    def run(self, writer: KeyWriter, progress: Progress) -> None:
+        order = self._order
+        donors = [each for each in order.keepers if each != self._peers.me]
+        self.compute(self._copies.open, {each: fetch_contents(self._job, each, order.flush) for each in donors})
+        for at in range(0, len(order.slots), order.slots_at_once):
+            slots = order.slots[at : at + order.slots_at_once]
+            progress.tally.add(self._restore(writer, slots))
+            progress.slots += len(slots)
+            self.compute(self._copies.forget)
+
+    def _restore(self, writer: KeyWriter, slots: Sequence[int]) -> Tally:
+        self._check()
+        for donor, sections in self.compute(self._copies.lacking, slots).items():
+            self._fetch(donor, sections)
+        while True:
+            try:
+                return writer.write(self._copies.records(slots))
+            except NotFetched as lack:  # The decision on a pending transaction may be in any slot (R17).
+                self._fetch(lack.donor, lack.sections)
+
+    def _fetch(self, donor: NodeId, sections: list[bytes]) -> None:
+        for batch in fetch_rows(self._job, donor, self._order.flush, sections):
+            self._check()
+            self.compute(self._copies.add, donor, batch)
+        self.compute(self._copies.complete, donor, sections)
+
+    def compute(self, work: Callable[..., T], *arguments: Any) -> T:
+        """Has a worker call a function, and returns its result."""
+        result: T = self._job.wait(partial(self._store.compute, partial(work, *arguments)))
+        return result
