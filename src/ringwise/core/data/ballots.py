@@ -13,7 +13,9 @@ _ORDINARY = 1 << 63
 
 
 def ballot_of(stamp: int, proposer: bytes) -> bytes:
-    """Returns the ballot with this stamp. `proposer` is the id of a node, followed by the number of its run."""
+    """Returns the Paxos ballot with this stamp. `proposer` is the id of a node, followed by a random number that the node has
+    drawn at its start.
+    """
     return (stamp | _ORDINARY).to_bytes(8, "big") + proposer
 
 

@@ -50,7 +50,7 @@ _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer by
 
 
 class BucketIncarnation(msgspec.Struct, frozen=True):
-    """A bucket and its incarnation. `FLUSHDB` makes a new incarnation, and the records of the old one are void."""
+    """A bucket and its incarnation. `FLUSHDB` makes a new incarnation, and the records of the old one no longer count."""
 
     number: int
     incarnation: int

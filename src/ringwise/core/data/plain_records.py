@@ -21,7 +21,10 @@ def are_plain(records: Sequence[bytes]) -> bool:
 
 
 def are_simple(records: Sequence[bytes]) -> bool:
-    """Returns whether all records are plain or general. Both forms have the same kind of checksum."""
+    """Returns whether all records have the form plain or general (record.py), which means that none has members or pages.
+
+    Both forms have the same kind of checksum.
+    """
     return _PLAIN_OR_GENERAL.issuperset(map(_form, records))
 
 

@@ -162,7 +162,9 @@ class Delta(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Excerpt(msgspec.Struct, array_like=True, frozen=True):
-    """A state with only some of its members: all dots that it has seen, and the versions of these names."""
+    """A state of a collection with only some of its members: all dots that the state has seen, and the versions of the
+    members `names`.
+    """
 
     names: list[bytes]
     state: Record
@@ -222,9 +224,10 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
 
 
 def with_indexed_state(register: bytes, state: Indexed) -> bytes:
-    """Returns the register with its state replaced by `state`, which is the indexed form of the same state.
+    """Returns a register (the Paxos record of release 0.4.0) with its state replaced by `state`, the indexed form of the same
+    state.
 
-    A register that also keeps an earlier ordinary record, its base, is returned unchanged.
+    A register that also keeps the key's earlier ordinary record is returned unchanged.
     """
     return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
@@ -270,7 +273,9 @@ def is_ordinary_state(record: bytes) -> bool:
 
 
 def is_simple(record: bytes) -> bool:
-    """Returns whether the record is plain or general. Such a record has no members and no pages, so it is quick to examine."""
+    """Returns whether the record has the form plain or general. Such a record has no members and no pages, so it is quick to
+    examine.
+    """
     return len(record) > FORM_AT and record[FORM_AT] < ROWS
 
 
@@ -573,7 +578,9 @@ def _decode_head(head: bytes) -> Record:
 
 
 def state_of(record: bytes) -> bytes:
-    """Returns the state of a key, as an ordinary record. That is the record itself, unless it is a register."""
+    """Returns the state of a key, as an ordinary record. That is the record itself, unless it is a register, in which release
+    0.4.0 has wrapped the state with Paxos ballots.
+    """
     if len(record) <= FORM_AT or record[FORM_AT] != REGISTER:
         return record
     if isinstance(record, LargeRegister):

@@ -58,23 +58,28 @@ def is_only_checksum(record: bytes) -> bool:
 
 
 class BatchMaker:
-    """Turns ascending runs of records into batches. It may wait for the disk, so a node uses it in a worker.
+    """Turns records into batches for sending. They come in *runs*: lists of (storage key, record), in ascending order of the
+    keys.
 
-    The records may have any form that a store keeps in memory. Heads with stored pages have to be opened.
+    It may wait for the disk, so a node uses it in a worker. The records may have any form that a store keeps in memory. A
+    large collection must come decoded, so that its stored pages can be read.
     """
 
     def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
-        """Prepares to turn the runs into batches. Pass `large_bytes` if the receiver can read records by their keys.
+        """Prepares to turn the runs into batches. Pass `large_bytes` if the receiver can read single records by their keys.
 
-        The receiver then gets only the checksum of a larger record, and of a collection that is unreadable or cannot have
-        pages.
+        The receiver then gets only the checksum of a record above `large_bytes`, and of a collection that is unreadable or
+        cannot be sent as pages.
         """
         self.is_done = False
         self._pieces = _pieces_of(runs, large_bytes)
         self._left: Run = []  # These rows did not fit into the last batch.
 
     def next_batch(self, rows_max: int, bytes_max: int) -> RowBatch:
-        """Returns the next rows, up to about these limits. Raises PageUnreadable, and the errors of the runs."""
+        """Returns the next rows, up to about these limits, and sets `is_done` if no rows are left.
+
+        Raises PageUnreadable if a page of a collection cannot be read, and passes on any error of the iterator of runs.
+        """
         batch = RowBatch()
         slots: set[bytes] = set()
         room_bytes = bytes_max
@@ -124,7 +129,9 @@ def _slots_in(run: Run) -> Iterator[bytes]:
 
 
 def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | Pages]:
-    """Yields runs of rows as they are sent, and the pages of each collection before its head."""
+    """Yields lists of (storage key, record) in the form in which they are sent, and the pages of each large collection before
+    its row.
+    """
     for run in runs:
         records = list(map(_record_in, run))
         is_small = large_bytes is None or max(map(len, records), default=0) <= large_bytes
@@ -158,9 +165,10 @@ def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
 
 
 def merged_runs(newer: Iterator[Run], older: Iterator[Run]) -> Iterator[Run]:
-    """Merges two series of ascending runs into one. If both have a key, the newer record counts.
+    """Merges two streams of (storage key, record) into one. Each stream comes in lists, called runs, in ascending order of
+    the keys.
 
-    Empty runs are passed on, because they divide the work into steps.
+    If both have a key, the record of `newer` counts. Empty runs are passed on, because they let the caller pause.
     """
     sides = newer, older
     heads: list[Run] = [[], []]

@@ -29,7 +29,10 @@ from ringwise.core.data.merging.versions import max_stamp
 
 
 class Amendment(Struct, array_like=True, frozen=True):
-    """Is one portion of the rows in which a staged copy has to change, because its source has changed."""
+    """Is one portion of the rows that have to change in a staged copy, because the source collection has changed.
+
+    A staged copy is a large copy that the owners of the target key keep aside, until a step stores it under that key.
+    """
 
     rows: dict[bytes, Row]  # by their keys. An empty one is removed
     last_counter: int = 0  # of the new actor, in the last amendment of a body
@@ -42,8 +45,8 @@ class Amendment(Struct, array_like=True, frozen=True):
 def can_amend(earlier: Source, source: Source) -> bool:
     """Returns whether a copy that was built from `earlier` can be updated to `source` by sending only the rows that differ.
 
-    That needs the same type and the same cut, so that equal rows mean the same. The source must also not have been replaced
-    entirely.
+    Equal rows must mean the same in both states. So both need the same type, and the same cut, the stamp before which
+    increments do not count. The source must also not have been replaced entirely.
     """
     state = as_indexed(source.record)
     is_continued = state is not None and state.totals.oldest_stamp <= max_stamp(earlier.record)
@@ -53,10 +56,11 @@ def can_amend(earlier: Source, source: Source) -> bool:
 def amend(
     earlier: Source, vector: Mapping[bytes, int], source: Source, actor: bytes, stamp: int
 ) -> Generator[Amendment, object, None]:
-    """Yields the amendments that turn a staged copy of `earlier` into a copy of `source`.
+    """Yields the changed rows, in portions, that turn a copy of `earlier` into a copy of `source`, a later state of the same
+    collection.
 
-    `vector` is the version vector of the staged copy. The new rows get dots of `actor`, and `stamp`. Raises PageUnreadable if
-    a page cannot be read.
+    `vector` is the version vector of the earlier copy. The new rows get dots of `actor`, and `stamp`. Raises PageUnreadable
+    if a page cannot be read.
     """
     tree = source.rows
     summaries = source.summary_keys()

@@ -48,8 +48,9 @@ Batch: TypeAlias = list[NewVersion]  # It has all versions of its rows, and thos
 
 
 class Source(ABC):
-    """Is one state of a collection that is being copied to another key. Its rows keep their keys in the copy, so nothing has
-    to be sorted.
+    """Is one state of a collection that is being copied to another key.
+
+    A *row* has the versions of one member. The rows keep their keys in the copy's tree, so nothing has to be sorted.
     """
 
     flags = 0  # of each new version
@@ -76,11 +77,13 @@ class Source(ABC):
         """
 
     def summary_keys(self) -> Collection[bytes]:
-        """Returns the keys of the rows whose copies also depend on other rows. An amendment always rewrites these rows."""
+        """Returns the keys of the rows whose copies depend on other rows of the source. When a copy is updated to a later
+        source, these rows are rewritten even if they have not changed.
+        """
         return ()
 
     def ending(self) -> Batch:
-        """Returns further versions that the copy needs after those of all rows. By default there are none."""
+        """Returns the versions that the copy needs in addition to the copies of the source's rows. By default there are none."""
         return []
 
     def batches(self, actor: bytes) -> Iterator[Batch]:
@@ -143,9 +146,9 @@ Building: TypeAlias = Generator[CollectionChunk | Tree, Any, None]  # for a tree
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
     """Builds the trees of a new collection, and yields them chunk by chunk, each after a few milliseconds of work.
 
-    All versions get dots of `actor`, and `stamp`. The generator may also yield a sorted run as a `Tree`. The caller then
-    stages that tree, and sends the staged tree back. Raises CollectionTooLarge beyond `bytes_max`, and PageUnreadable if a
-    page of a source cannot be read.
+    All versions get dots of `actor`, and `stamp`. While it sorts, the generator may also yield a `Tree` of sorted entries.
+    The caller then writes that tree to the disk, and sends back an equal tree that refers to the written pages. Raises
+    CollectionTooLarge beyond `bytes_max`, and PageUnreadable if a page of a source cannot be read.
     """
     role = content.role
     totals = Totals()
@@ -243,7 +246,9 @@ def _chunks(tree: int, entries: Iterable[Entry]) -> Building:
 
 
 class _Sorter:
-    """Sorts more entries than fit into memory. It has each sorted run staged as a tree, and merges the runs at the end."""
+    """Sorts more entries than fit into memory. It has each sorted portion written to the disk as a tree, and merges these
+    trees at the end.
+    """
 
     def __init__(self) -> None:
         self._runs: list[Tree] = []
@@ -307,10 +312,10 @@ class Growing(NamedTuple):
 
 
 def placed(body: IndexedCollection, others: Sequence[Sibling], progress: Progress) -> IndexedCollection:
-    """Returns the record of a copy's target: the staged members `body`, with the versions `others` and the context that the
-    publishing step has made.
+    """Returns the record that the target key of a large copy gets. This reads no page.
 
-    This reads no page.
+    `body` has the copied members, which the owners have received beforehand. `others`, the versions that belong to no member,
+    and the context `progress` come from the step that stores the copy under the key.
     """
     totals = body.totals.after(others, ())
     state = indexed.following(body, body.rows, tuple(others), totals, progress, Revisions(), body.removed, body.derived)

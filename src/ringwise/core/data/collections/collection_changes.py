@@ -129,11 +129,12 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 
 
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
-    """Applies a write from a peer to the collection, if `record` is a delta that was made from exactly this state.
+    """Applies a peer's write to the collection, and returns the new state, if `record` is a delta that was made from exactly
+    this state.
 
     `base` and `record` are as `collection_sync.as_sent` has made them. Returns None if the caller has to merge in the general
-    way: the delta does not fit, is long or damaged, the state lacks changes, or the result has something that could hide a
-    write (V5).
+    way: the delta has another base, or is long or damaged; the state lacks earlier changes; or the result cannot stay
+    indexed, or has a plain value, a tombstone or a second type, which could hide a write (V5).
     """
     # hot path
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
@@ -165,7 +166,8 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
     """Applies a delta to a large collection, touching only the members that the delta names, and returns the new state.
 
-    Returns None if the result cannot stay indexed, because it has no members, or too many other versions.
+    Returns None if the caller has to merge whole states instead: the collection has no type yet, or the result has no
+    members, or is too mixed for an index (`is_too_mixed`).
     """
     # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
@@ -361,9 +363,10 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
-    """Returns whether the state has a different version with the same dot. The state then keeps both versions.
+    """Returns whether the state has another version with the same dot as `version`. The state then keeps both versions.
 
-    Unless the dot belongs to a session, this counts an alarm.
+    A collision counts as an alarm, unless the dot belongs to a client's session, whose repeated increment two nodes may
+    write.
     """
     mine = state.versions_beside(version)
     if version in mine or version.dot not in dots_in(mine):
@@ -471,9 +474,10 @@ def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) 
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
-    """Returns the dots of the changes whose effects a state lacks after it has merged a delta.
+    """Returns the dots of the changes whose effects a state with the progress `before` lacks after it has merged a delta.
 
-    The delta adds the unseen dots that it only mentions, and removes `changes`, which it carries completely.
+    A change becomes missing if the delta mentions its dot for the first time, but does not carry its effects. The changes in
+    `changes`, which the delta carries completely, are no longer missing.
     """
     incomplete = [dot for dot in (*delta.covered, *delta.repeated) if not before.has_seen(dot)]
     if not incomplete and not before.missing:

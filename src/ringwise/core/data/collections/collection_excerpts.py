@@ -33,8 +33,8 @@ SEARCHED_MAX = 32  # fields: about a page
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
     """Returns an encoded excerpt of the collection: its context, and the versions of only the members `names`.
 
-    If the collection has none of these members, or has absent fields, a living member is added, so that the reader learns
-    that the key exists, and its type.
+    If the collection has none of these members, or has fields that were removed or can expire, a living member is added, so
+    that the reader learns that the key exists, and its type.
     """
     versions = state.versions_of(names)
     asked = names
@@ -49,7 +49,11 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
 
 
 def shows_type(state: IndexedCollection) -> bool:
-    """Returns whether an excerpt is enough to show a reader the type of the key, for as long as the key exists."""
+    """Returns whether an excerpt, which has only a few members, is enough to show a reader the type of the key for as long as
+    the key exists.
+
+    It is not if the key also has another type, or if no field is found that lives as long as all others.
+    """
     if state.bodies or not all(map(_is_of_any_type, state.others)):
         return False  # the newest member decides which type is shown
     return not _has_absent_fields(state) or _lasting_field(state) is not None
@@ -83,12 +87,12 @@ def is_excerpt(record: bytes) -> bool:
 
 
 def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record of a write that has changed nothing, because the members `names` already were as the write wanted
-    them.
+    """Returns the record to replicate for a write that has changed nothing, because the members `names` already were as the
+    write wanted them.
 
-    The result carries a *confirmation* for the other owners: the versions of these members, or an excerpt that shows that
-    there are none. So as many owners have that state as the write's level needs. The store keeps the record without the
-    confirmation. A small record is returned unchanged.
+    The result carries a *confirmation* for the other owners: the versions of these members, or proof that they have none. So
+    the state on which the reply relies reaches as many owners as the write's consistency level needs. The store keeps the
+    record without the confirmation. A small record is returned unchanged.
     """
     state = as_indexed(record)
     if state is None or not names:
@@ -101,10 +105,10 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
-    """Returns whether a large collection differs from an excerpt only in increments.
+    """Returns whether a large collection differs only in increments from `excerpt`, another owner's versions of some members.
 
     An increment can be merged without earlier changes, because the last increment of each actor has the sum of all its
-    increments.
+    increments. Returns False if `record` is no large collection.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)
@@ -129,8 +133,10 @@ def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
 
 
 def delta_from_excerpt(record: bytes, excerpt: bytes) -> bytes:
-    """Returns a delta with the additions and removals that the excerpt has and the record lacks, or b"" if a large collection
-    lacks nothing.
+    """Returns a delta with the additions and removals that `record` lacks of `excerpt`, another owner's versions of some
+    members.
+
+    Returns b"" if the record lacks nothing. If the record is no large collection, the delta has all versions of the excerpt.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)

@@ -101,7 +101,8 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
 def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
     """Merges two large collections by comparing their trees, and merging only the members that differ.
 
-    If they have different types, or very different sizes, it instead finds the members of one that the other has seen.
+    If they share no type, or have very different sizes, comparing trees does not pay. It then merges by finding those members
+    of one collection whose dots the other has seen (`_merge_by_sifting`).
     """
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
@@ -122,9 +123,10 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
-    """Merges a small state into a large collection, by finding the members of `large` that `small` has seen.
+    """Merges a small state into a large collection. Only the members of `large` whose dots `small` has seen can be removed.
 
-    Usually these are very few, or nearly all, as after a deletion. Only the smaller side is decoded.
+    Usually these are very few, or nearly all, as after a deletion. So it decodes either the seen or the unseen members,
+    whichever are fewer. `missing` has the dots of the changes whose effects the result lacks.
     """
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
@@ -135,7 +137,8 @@ def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collecti
 def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[Sibling]) -> Record:
     """Returns the collection as a decoded record with only the members that can survive a merge with another state.
 
-    These are the members that the other state has not seen, `unseen`, and those that it also has among `theirs`.
+    These are the versions `unseen`, which the other state has not seen, and the versions that are also in `theirs`, the other
+    state's versions.
     """
     return state.with_siblings(list({*unseen, *state.others, *filter(state.has_version, theirs)}))
 
@@ -143,8 +146,8 @@ def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[S
 def _merge_some(
     mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
 ) -> bytes:
-    """Merges `theirs` into a large collection, given that only its versions `some` can be affected. All other members stay as
-    they are.
+    """Merges `theirs` into the large collection `mine`, of whose versions only `some` can be affected. All other members stay
+    as they are.
     """
     before = set(some)
     joined = generic(mine.with_siblings(some), theirs)

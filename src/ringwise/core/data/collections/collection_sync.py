@@ -106,8 +106,9 @@ def _digest(versions: Iterable[Sibling]) -> bytes:
 def answer(record: bytes, question: bytes) -> bytes | None:
     """Returns what an owner with this record sends in reply to a reader's question, or None if the reader lacks nothing.
 
-    The reply is the record, a delta, a patch, an excerpt, a head with its pages, or a stub from which the reader fetches the
-    rest.
+    The reply is the whole record, as bytes or as its pages; only the changes that the reader lacks; or only the members that
+    the reader has asked about. If the collection is too large, the reply is a stub, which has no members and makes the reader
+    fetch them.
     """
     if record[CHECKSUM] == question[CHECKSUM]:
         return None
@@ -161,9 +162,11 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Returns whether a reader that includes this state has exactly the same changes, although its checksum differs.
+    """Returns whether a reader has exactly the same changes as this state. The caller has found that the reader has all
+    changes of the state, and yet another checksum.
 
-    Only the collection of removed members causes that (V8). A repair then merges the complete states.
+    That happens only if tombstone collection has dropped removed members at one of the two (V8). A repair then merges the
+    complete states.
     """
     return state.progress.includes(reader) and not reader.missing and not state.progress.missing
 
@@ -171,7 +174,8 @@ def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
 def encoded_or_stub(record: bytes) -> bytes:
     """Returns the record as it is sent to a peer whose own copy is unknown.
 
-    A collection that is too large to send whole, or is unreadable, goes as a stub, from which the peer fetches what it lacks.
+    A collection that is too large to send whole, or is unreadable, goes as a stub: its checksum and context without any
+    members. The peer then fetches what it lacks.
     """
     if not isinstance(record, IndexedCollection):
         return record
@@ -208,16 +212,18 @@ def stub(state: IndexedCollection) -> bytes:
 
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
-    """Returns the versions and the context that the publishing step of a large copy has added to its staged members, from the
-    step's stub (V11).
+    """Returns the versions that belong to no member, and the context, from the stub with which a step has stored a large copy
+    (V11).
+
+    The stub has no members. An owner adds these two parts to the copied members, which it has received beforehand.
     """
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     return content.others, Progress.of(content, content.missing)
 
 
 def head_in(stub: bytes) -> bytes:
-    """Returns a record without members that has the context and the greatest stamp of the collection for which the stub
-    stands.
+    """Returns a record without members that has the context and the greatest stamp of a large collection. `stub` is the short
+    stand-in that a peer has sent instead of that collection.
     """
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     tombstone = Sibling(*content.last, content.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")
@@ -225,11 +231,12 @@ def head_in(stub: bytes) -> bytes:
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
-    """Returns whether a write must be sent as a stub, because no delta leads from the checksum `base` to `state`, and the
-    state cannot go whole.
+    """Returns whether a write must be sent as a stub, a stand-in without members, because neither a delta nor the whole
+    `state` can be sent.
 
-    A state cannot go whole if the owners have staged it as a copy, or if it would not fit into a frame. The function first
-    tries to give the state a delta from the earlier record `before`.
+    A delta would have to lead from the checksum `base` to `state`; the function first tries to compute one from the earlier
+    record `before`. The whole state is not sent if it would not fit into a frame, or if it is a large copy whose members the
+    owners have already received.
     """
     bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
@@ -260,7 +267,9 @@ def summary(record: bytes) -> bytes:
 
 
 def has_all(record: bytes, stub: bytes) -> bool:
-    """Returns whether the record already has all changes of the collection for which the stub stands."""
+    """Returns whether the record already has all changes of a peer's large collection. `stub` is the stand-in without members
+    that the peer has sent instead of that collection.
+    """
     if record[:CHECKSUM_BYTES] == stub[:CHECKSUM_BYTES]:
         return True
     indexed = collection_in(record) or as_indexed(record)
@@ -269,19 +278,21 @@ def has_all(record: bytes, stub: bytes) -> bool:
 
 
 def lacks_only_drops(record: bytes, reply: bytes) -> bool:
-    """Returns whether `reply` is a stub whose changes the record all has, while the record still has traces of removed
-    members.
+    """Returns whether a peer's `reply` differs from the record only because tombstone collection has dropped removed members
+    there.
 
-    Owners collect these traces one after another, and without a dot (V8). So their checksums may differ, but they show the
-    same members.
+    That is assumed if the record still has versions of removed members, and the reply is a stub (a context without members)
+    with no change that the record lacks. Owners drop such versions one after another, and without a dot (V8). So their
+    checksums may differ although they show the same members.
     """
     return type(record) is IndexedCollection and record.removed.size > 0 and is_stub(reply) and has_all(record, reply)
 
 
 def continues(stub: bytes, record: bytes) -> bool:
-    """Returns whether the collection for which the stub stands has all changes of `record`, which must be a large collection.
+    """Returns whether a peer's collection has all changes of `record`. `stub` is the stand-in without members that the peer
+    has sent.
 
-    If not, the collection may have been deleted and built anew.
+    If not, the collection may have been deleted and built anew. Returns False if `record` is no large collection.
     """
     indexed = as_indexed(record)
     return indexed is not None and progress_of(stub).includes(indexed.progress)
@@ -305,11 +316,11 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
-    """Returns the record in a form that `as_sent` can send without reading any page. If no delta leads from `base`, it is
-    encoded now.
+    """Returns the record in a form that `as_sent` can send without reading any page.
 
-    Raises PageUnreadable now, because the end of a turn would be too late for that error. `before` is an earlier record, from
-    which a delta may be computed.
+    If no delta leads to the record from the state with the checksum `base`, the whole record is encoded now. So
+    PageUnreadable is raised here, where the write can still fail, and not when frames are sent at the end of the turn.
+    `before` is an earlier record, from which a delta may be computed.
     """
     # hot path
     if type(record) is not IndexedCollection:
@@ -330,8 +341,8 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
     """Returns the base and the bytes with which a write is sent to other owners. `base` is the checksum of the state before
     the write.
 
-    If possible, the bytes are only the changes since the base, or a stub. The returned base then has one more byte. Otherwise
-    they are the complete state.
+    If possible, the bytes are only the changes since the base, or a stub, a stand-in without members. One byte is then
+    appended to the returned base, to say that the bytes are no complete state. Otherwise the bytes are the complete state.
     """
     if not isinstance(record, IndexedCollection):
         patch = patches.since(base, record) if type(record) is LargeString else None

@@ -77,7 +77,7 @@ def from_first_form(record: bytes, has_base: bool) -> bytes:
 
 
 def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:
-    """Encodes a delta that sends existing versions again, without the versions that they had replaced.
+    """Encodes a delta that sends the existing versions `siblings` again, but does not say which versions they once replaced.
 
     The delta can also remove the versions `covered`, which belong to the members `names`.
     """

@@ -19,10 +19,11 @@ WHOLE_BYTES_MAX = 32 * 1024 * 1024  # unless that is larger than this
 
 
 def bridge(before: bytes, after: bytes) -> None:
-    """Computes the delta from `before` to the large collection `after`, and stores it in `after` as its only revision.
+    """Computes the delta from `before` to the large collection `after`, and makes `after` remember it, so that the write can
+    be sent as a delta.
 
-    So the write can be sent as a delta. Nothing happens if `after` already remembers the way from `before`, does not continue
-    that collection, or is cheaper to send whole.
+    Nothing happens if `after` already remembers deltas that lead from `before`, does not descend from `before`, or is cheaper
+    to send whole. Nor does it for a large copy that was just stored, whose members the owners already have.
     """
     if type(before) is not IndexedCollection or type(after) is not IndexedCollection or not is_worth_ranges(after):
         return
@@ -69,10 +70,9 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
 def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
-    """Yields the differences of two states in portions, each as a pair of collections of versions.
+    """Yields the differences of two states in portions, each as a pair (versions of `state`, versions that only `other` has).
 
-    The first of each pair has versions of `state`, which together include all that `other` has not seen. The second has
-    versions that only `other` has.
+    Together, the first parts include all versions of `state` that `other` has not seen, and perhaps some more.
     """
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)

@@ -128,8 +128,11 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
-    """Returns the result of `large_sides` if the collection is so large that it needs a purge to lose many members, and
-    otherwise None.
+    """Checks whether the members that `sieve` selects as deleted or expired, and the other members, are both too many for
+    memory.
+
+    If so, it returns which are fewer, and a sample of the other members. Otherwise it returns None. It reads no page of a
+    collection that is small enough for one write to remove its members.
     """
     return large_sides(state, sieve) if needs_purge(state.totals) else None
 
@@ -149,21 +152,24 @@ def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
 
 
 def note_purged(state: IndexedCollection, ended: Ended) -> None:
-    """Notes in the totals of a freshly purged collection that it has no ended members, so that no command reads all pages to
-    find that out.
+    """Notes in the totals of a collection that its deleted and expired members have just been removed, so that no command
+    reads all pages to look for them.
     """
     _raise_limits(state.totals, ended.deleted, ended.cut)
 
 
 def beside_members(state: IndexedCollection) -> list[Sibling]:
-    """Returns the versions of a large collection with one placeholder instead of the members of each type, for a command on
-    another type.
+    """Returns the versions of a large collection, with one placeholder (`Bulk`) instead of all members of each type.
+
+    So a command of another type, such as `SET`, can replace the members without reading them.
     """
     return [*state.others, *(Bulk.of(each) for each in state.by_type.values() if each.rows.size)]
 
 
 def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
-    """Returns whether the collection's first type has a visible member that is newer than `rival`, a version of another type."""
+    """Returns whether a visible member of the type `state.content_type` is newer than `rival`, a version of another type in
+    the same key.
+    """
     body = state.by_type[state.content_type]
     if body.totals.stamp < rival.stamp:
         return False
@@ -177,10 +183,11 @@ def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns the newest visible version among the members of `body`, which is one type of the key, or None if it has none.
+    """Returns the newest visible version in `body`, which has the key's members of one type, or None if no member is visible.
 
-    It may instead return any visible version that is newer than all other types of the key. Unless a quick guess finds such a
-    version, it reads all pages of the body, once.
+    The caller only wants to know which type is the newest. So the result may instead be any visible version that is newer
+    than all other types of the key. Unless a quick guess finds such a version, the function reads all pages of `body`, and
+    caches the result.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
     stamps += [each.stamp for each in state.others if each.content_type not in (MEMBER_TOMBSTONE, EXPIRY)]

@@ -33,7 +33,7 @@ INLINE_BYTES_MAX = 32 * 1024  # so a state that is sent whole needs no disk. The
 
 
 class Generation(Struct, array_like=True, frozen=True, gc=False):
-    """Names the stored pages of a collection. One that is built anew begins another generation."""
+    """Names the stored pages of a collection. A collection that is built anew begins another generation."""
 
     name: bytes
     flushes: int = 0  # the number of flushes that have changed the pages

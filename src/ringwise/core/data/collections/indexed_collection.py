@@ -91,7 +91,11 @@ _INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
 
 
 class IndexedCollection(Indexed):
-    """Is one state of a large set, hash, sorted set, list or stream, with its versions in a B+tree by member."""
+    """Is one state of a large set, hash, sorted set, list or stream, with its versions in a B+tree by member.
+
+    A *row* of that tree has the versions of one member. The tree `removed` lists the fields that were removed but still have
+    versions. The tree `derived` is a second index: by score, by expiry or by consumer.
+    """
 
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
@@ -313,15 +317,18 @@ def _index_bytes(record: bytes) -> IndexedCollection | None:
 
 
 def shared(state: IndexedCollection | None) -> IndexedCollection | None:
-    """Returns a copy of a newly indexed collection that several keys may use, for a cache that goes by the record's bytes.
-    None stays None.
+    """Returns a copy of a newly indexed collection that can be cached by the record's bytes, or None if `state` is None.
+
+    Several keys with equal records may use the copy, because each change or flush of it continues with a snapshot of its own.
     """
     snapshot = SharedSnapshot()
     return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
 
 
 def is_worth_an_index(record: bytes) -> bool:
-    """Returns whether the bytes are a collection that the store should index: it is large, or lacks some changes."""
+    """Returns whether the bytes are a collection that the store should index: it is large, or lacks some changes. A sorted
+    set counts as large sooner than other types.
+    """
     size = len(record)
     if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
         return False
@@ -344,7 +351,9 @@ def may_be_large(chunk: Sequence[bytes]) -> bool:
 
 
 def may_be_large_collection(stored: bytes) -> bool:
-    """Returns whether the bytes of a record are long enough for a large collection, and have such a form. Nothing is decoded."""
+    """Returns whether the bytes of a record may be a large collection, judging only by their length and the byte that names
+    their form.
+    """
     return len(stored) >= INDEX_FROM_BYTES_DEFAULT and stored[FORM_AT] in (ROWS, REGISTER)
 
 

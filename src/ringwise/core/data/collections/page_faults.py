@@ -54,7 +54,9 @@ class PageUnreadable(Exception):
 
 
 class Unpurged(PageUnreadable):
-    """The pages are intact, but cannot be shown in bounded memory until the node has dropped the ended members (S10)."""
+    """The pages are intact, but the collection cannot be read in bounded memory until the node has dropped its deleted or
+    expired members (S10).
+    """
 
     def __init__(self, head_key: bytes, has_members: Callable[[], bool]) -> None:
         message = (

@@ -51,8 +51,9 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """Is a reader's question whether some ranges of a tree differ at the owner. The first question names no state, and asks
-    for the head.
+    """Is a reader's question whether some ranges of a tree differ at the owner.
+
+    The first question leaves `state` empty, and so asks for the collection's head: everything but its members.
     """
 
     state: bytes = b""  # the checksum of the owner's record in its first answer
@@ -85,10 +86,10 @@ def is_worth_ranges(record: bytes) -> bool:
 
 
 def answer(record: bytes, question: AboutRanges) -> bytes:
-    """Returns an owner's encoded answer to a question about ranges of its large collection.
+    """Returns an owner's encoded answer to a question about ranges of keys in its large collection.
 
     For each range, the answer says whether it differs, or has its entries. If the question is not about the owner's present
-    state, the answer has that state's head instead.
+    state, the answer instead describes that state: everything but its members, and the size and hash of each tree.
     """
     trees = _collection_of(record).trees
     if question.state == record[CHECKSUM] and 0 <= question.tree < len(trees):

@@ -20,28 +20,30 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 
 def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
-    """Returns whether a write should leave the members of the `hidden` types to a later purge, instead of removing them
-    itself.
+    """Returns whether a write should leave the members of the `hidden` types to a purge, which removes them in the
+    background.
 
-    It should if both these members and the remaining members are many, so that neither a delta nor the new state would be
-    small.
+    A type is hidden if the key also has a newer type. The write should leave these members if both they and the remaining
+    members are many, because then neither a delta nor the new state would be small.
     """
     is_large = any(needs_purge(body.totals) for body in state.bodies if body.content_type in hidden)
     return is_large and is_worth_ranges(with_types(state, state.by_type.keys() - hidden))
 
 
 def flags_for(content_type: str) -> int:
-    """Returns the flags of a member tombstone that asks for a purge of this content type.
+    """Returns the flags with which a member tombstone asks for the members of this content type to be removed in the
+    background.
 
-    The flags of other member tombstones are 0, 1 or a stamp.
+    The flags are the type's name as a number, which differs from the flags of other member tombstones: 0, 1 or a stamp.
     """
     return int.from_bytes(content_type.encode())
 
 
 def replaced_types(record: bytes) -> dict[str, Sibling]:
-    """Returns the content types whose members wait for a purge, each with the member tombstone that asks for it.
+    """Returns the content types whose members a write has replaced, but has left to be removed in the background, each with
+    the member tombstone that asks for that.
 
-    A later write of such a type cancels its purge.
+    A later write of such a type cancels the removal.
     """
     if type(record) is not IndexedCollection:
         return {}

@@ -41,9 +41,9 @@ def check_pages(pages: Pages) -> None:
 
 
 def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Generator[Pages, None, bytes]:
-    """Yields the pages of a collection, and returns its head. A small collection has all its pages in the head.
+    """Yields the pages of a collection for sending, and returns its head, the encoded context and roots of its trees.
 
-    Raises PageUnreadable.
+    A small collection has all its pages in the head, and yields nothing. Raises PageUnreadable if a page cannot be read.
     """
     if is_inline(state):
         return encode_head(record, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
@@ -57,7 +57,9 @@ def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Gener
 
 
 def _pages_below(key: bytes, page: Page, snapshot: Snapshot, numbers: Iterator[int]) -> Generator[Pages, None, Page]:
-    """Yields the pages below this one under new numbers. Returns an equal page whose references have these numbers."""
+    """Yields all pages below `page`, numbered from `numbers`. Returns a copy of `page` that refers to its children by these
+    numbers.
+    """
     if isinstance(page, Leaf):
         return page
     references = [child for child in page.children if isinstance(child, bytes)]

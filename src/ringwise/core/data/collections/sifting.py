@@ -72,7 +72,7 @@ class Sifted(NamedTuple):
 
 
 class LargeSides(NamedTuple):
-    """The result of a pass that has found both sides too large to keep in memory."""
+    """Says that the versions that a sieve takes, and those that it leaves, are both too many to keep in memory."""
 
     fewer_are_left: bool
     some_left: list[Sibling]
@@ -81,7 +81,7 @@ class LargeSides(NamedTuple):
 class AllPagesNeeded(PageCold):
     """Ends work that cannot wait, but would have to read all pages of a collection.
 
-    Its `read` does nothing, so it does not hold up the loads of single pages.
+    Its `read` does nothing, because a read of all pages would hold up other work that waits for single pages.
     """
 
 
@@ -103,10 +103,10 @@ class _Noted(Totals, dict=True, gc=True):
 
 def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
     """Divides the versions of a collection's members into those that the sieve takes and those that it leaves, and returns
-    the smaller side.
+    whichever are fewer.
 
-    It reads all pages unless the totals, an earlier result or the recent deltas tell. So it may raise PageCold or
-    PageUnreadable.
+    It reads all pages, unless the answer follows from the totals, an earlier result or the recent deltas. So it may raise
+    PageCold or PageUnreadable.
     """
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
@@ -136,10 +136,10 @@ def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
 
 
 def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
-    """Checks whether the versions that the sieve takes, and those that it leaves, are both too many for memory. If so, it
-    returns which side is smaller, and a sample.
+    """Checks whether the versions that the sieve takes, and those that it leaves, are both too many for memory.
 
-    Otherwise it returns None, and `sift` need not read the pages again. It may raise PageCold or PageUnreadable.
+    If so, it returns which are fewer, and a sample of the versions that are left. Otherwise it returns None, and caches what
+    it has read for `sift`. It may raise PageCold or PageUnreadable.
     """
     if not may_have_two_large_sides(state, sieve):
         return None
@@ -175,9 +175,10 @@ def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
 
 
 def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
-    """Returns the `count` rows for a pass over a whole collection, which pauses from time to time if it runs in slices (B6).
+    """Returns `rows` wrapped so that iterating over them pauses the caller's fiber from time to time (B6). `count` is their
+    number.
 
-    Raises AllPagesNeeded if the rows are many, and the caller must neither wait nor hold the event loop.
+    Raises AllPagesNeeded if the rows are many, and the caller may not wait, because the pass would then block the event loop.
     """
     if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)

@@ -43,45 +43,55 @@ def ordinary_state(record: bytes) -> bytes:
 
 
 def without_promise(record: bytes) -> bytes:
-    """Returns the ordinary state if the owner has only promised a ballot, and accepted nothing. Otherwise returns the record."""
+    """Returns the state inside a register (the Paxos record of release 0.4.0) whose owner has promised a ballot but accepted
+    nothing.
+
+    Any other record is returned unchanged.
+    """
     register = decode(record)
     return register.state if register.accepted == NO_BALLOT else record
 
 
 def with_state(record: bytes, state: bytes) -> bytes:
-    """Returns a register with its state replaced by `state`, and its ballots kept. For any other record, it returns `state`
-    itself.
+    """Returns a register (the Paxos record of release 0.4.0) with its state replaced by `state`, and its ballots kept.
 
-    This is the reverse of `record.state_of`.
+    For any other record, it returns `state` itself. This is the reverse of `record.state_of`.
     """
     return decode(record)._replace(state=state).encode() if needs_conversion(record) else state
 
 
 def unconverted(state: bytes) -> bytes:
-    """Wraps a state in a register without ballots, so that the key counts as one that still needs conversion."""
+    """Wraps a state in a register (the Paxos record of release 0.4.0) without ballots, so that the key counts as
+    linearizable, but not yet converted to today's form.
+    """
     return Register(NO_BALLOT, NO_BALLOT, state).encode()
 
 
 def is_tentative(record: bytes) -> bool:
-    """Returns whether the state of a register was accepted with a fast ballot, that is, without a Paxos prepare.
+    """Returns whether a register (the Paxos record of release 0.4.0) has accepted its state with a fast ballot, that is,
+    without a prepare.
 
-    Such a state lasts only if nearly all owners have it.
+    Such a state is chosen only if nearly all owners have accepted it.
     """
     return is_fast(decode(record).accepted)
 
 
 def hides_ordinary_state(record: bytes) -> bool:
-    """Returns whether the record has an ordinary state that comes back if its tentative state fails."""
+    """Returns whether a register (the Paxos record of release 0.4.0) still keeps the record that the key had before it became
+    linearizable.
+
+    That record comes back if the register's state, which was accepted without a prepare, turns out not to be chosen.
+    """
     return bool(decode(record).base)
 
 
 def without_dead_state(record: bytes, stamp: int) -> bytes | None:
-    """Returns what is left of a dead register after a round of tombstone collection (V8), or None if the register has to
-    stay.
+    """Returns what a round of tombstone collection (V8) leaves of a dead register, the Paxos record of release 0.4.0.
 
-    The register stays if it hides an ordinary state, or has promised a ballot after `stamp`, whose proposer may still use it.
-    Otherwise it loses its state first, and its promise in the next round, for which the result is b"". If the owners dropped
-    both at once, some of them could acknowledge an ordinary write, which the state of another owner would replace.
+    The first round leaves only the promised ballot, and the next round leaves b"". If both went at once, an owner that has
+    dropped its promise could acknowledge an ordinary write, which the accepted state of a slower owner would then replace.
+    Returns None if the register has to stay: it keeps the key's earlier ordinary record, or has promised a ballot after
+    `stamp`, whose proposer may still use it.
     """
     register = decode(record)
     if register.base or stamp_of(register.promised) > stamp:
@@ -135,17 +145,20 @@ def is_past_change(record: bytes, row: bytes) -> bool:
 
 
 def is_refused(theirs: bytes, merged: bytes) -> bool:
-    """Returns whether the merged record lacks the later state that another owner has accepted in its register `theirs`.
+    """Returns whether the merged record lacks a later state that another owner has accepted in `theirs`, a Paxos record of
+    release 0.4.0.
 
-    Then repair cannot make the owners equal, and only an agreed step can.
+    Then repair cannot make the owners equal, and only a round of Paxos can.
     """
     return not has_linearizable_flag(merged) and decode(merged).accepted < decode(theirs).accepted
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the ordinary states of `inputs` that `merged` has left out because the key is linearizable (V10).
+    """Yields the non-linearizable states in `inputs` that their merge, `merged`, has left out because the key is linearizable
+    (V10).
 
-    Such a state counts as left out even if a register's accepted state has seen it, because the accepted state need not last.
+    Such a state counts as left out even if the accepted state of a register (release 0.4.0) has seen it, because Paxos may
+    not choose that accepted state.
     """
     kept = ordinary_state(merged)
     for each in inputs:
@@ -159,8 +172,9 @@ def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) ->
     """Returns the record that an owner should store after it has lost its own. `merged` is the merge of the other owners'
     records, `inputs`.
 
-    A state that was accepted without a prepare would count as this owner's vote. So that state is left out if too many of the
-    `owners` cannot accept it.
+    The result is `merged`, unless that is a register of release 0.4.0 whose state was accepted without a Paxos prepare.
+    Storing such a state would count as this owner's acceptance. So it is left out if it can no longer be chosen, because too
+    many of the `owners` have ordinary writes that it lacks.
     """
     fast = decode(merged)
     if not is_fast(fast.accepted):
@@ -175,10 +189,11 @@ def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) ->
 
 
 def lasting(copies: Collection[bytes], votes: Sequence[bytes], owners: int) -> bytes | None:
-    """Returns the newest of `copies` whose accepted state a client may have seen, or None if no linearizable operation has
-    taken effect.
+    """Returns the newest of `copies` whose accepted state Paxos may have chosen, so that a client may have seen it, or None
+    if there is no such copy.
 
-    `votes` are the records of a majority of the `owners`, with b"" for an owner that has no record.
+    The copies are registers, the Paxos records of release 0.4.0. `votes` are the records of a majority of the `owners`, with
+    b"" for an owner that has no record.
     """
     ballots = [decode(each).accepted for each in votes]
 

@@ -62,7 +62,11 @@ _actor_of = attrgetter("actor")
 
 
 class DotSource:
-    """Issues the dots of one node. After a clean stop, the next start continues with `prefix` and `next_epoch`."""
+    """Issues the dots of one node, and makes the records of its writes.
+
+    A dot names a write by an *actor* and a counter. An actor consists of the node's id, its incarnation and an epoch. After a
+    clean stop, the next start continues with `prefix` and `next_epoch`.
+    """
 
     __slots__ = ("next_epoch", "prefix", "retired")
 
@@ -92,8 +96,9 @@ class DotSource:
 
     @property
     def next_actor(self) -> bytes:
-        """Returns the next new actor, without using it. All earlier actors of this incarnation are smaller, and no later
-        actor is.
+        """Returns the actor that this node will begin next, without using it.
+
+        It is greater than all actors that this incarnation has used so far, and not greater than any that it will use.
         """
         return self.prefix + self.next_epoch.to_bytes(6)
 

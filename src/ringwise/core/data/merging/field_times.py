@@ -81,8 +81,9 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
 
 
 def needs_agreement(state: bytes, certain_ms: int) -> bool:
-    """Returns whether a field of a linearizable hash has expired by `certain_ms`, but after the time that the owners last
-    agreed on.
+    """Returns whether the owners of a linearizable hash have yet to agree that a field has expired.
+
+    That is so if a field expires by `certain_ms`, but after the time up to which they have agreed on expiries so far.
     """
     expiring = versions.expiring_hash(state)
     return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)

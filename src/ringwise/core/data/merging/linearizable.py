@@ -38,9 +38,10 @@ _REGISTER = bytes([REGISTER])
 
 
 def is_linearizable(record: bytes) -> bool:
-    """Returns whether a state or an excerpt belongs to a linearizable key: it has the linearizable flag, or is a register.
+    """Returns whether a record belongs to a linearizable key: it has the linearizable flag, or is a register, the Paxos
+    record of release 0.4.0.
 
-    Returns False for a delta, a patch or a stub.
+    The record may have all members or only some. Returns False for a mere change or stand-in: a delta, a patch or a stub.
     """
     # hot path
     if not record:
@@ -66,18 +67,21 @@ def has_linearizable_flag(record: bytes) -> bool:
 
 
 def needs_conversion(record: bytes) -> bool:
-    """Returns whether the key is linearizable, but has no linearizable flag yet: its record is a register.
+    """Returns whether the record is a register, the form in which release 0.4.0 has stored a linearizable key with its Paxos
+    ballots.
 
-    A node always merges such a record, since the promise in it is another owner's. Only an agreed step may change its state.
+    A node merges a peer's register, and never stores it as it is, because its promised ballot is the peer's. Only a step on
+    which the owners agree may change its state.
     """
     return record[_FORM] == _REGISTER  # hot path
 
 
 def is_set_aside(record: bytes) -> bool:
-    """Returns whether the record is an ordinary state that would be kept out of a merge with a linearizable record.
+    """Returns whether the record is a whole, non-linearizable state, which a merge with a linearizable record would leave
+    out.
 
-    Such a state becomes a late write (local/late_writes.py). A large collection does merge, because it is never copied, and
-    only its changes travel.
+    The node handles such a state separately (local/late_writes.py). Returns False for a large collection, which does merge,
+    because only its changes travel.
     """
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False
@@ -88,7 +92,8 @@ def refuses(record: bytes, write: bytes) -> bool:
     """Returns whether an owner must refuse to merge `write` into its `record`, because the record is linearizable and the
     write is not.
 
-    A flagged record still takes changes and large collections. A register refuses them, too.
+    A record with the linearizable flag still takes changes, such as deltas, and large collections. A register, the Paxos
+    record of release 0.4.0, refuses those, too.
     """
     if not is_linearizable(record) or is_linearizable(write):
         return False

@@ -73,7 +73,8 @@ def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
     """Returns whether a merge with `record` may remove members of the large collection `state`, because `record` has changes
     that `state` lacks.
 
-    Returns False if only one of the two is linearizable, because their merge may then set the other aside (V10).
+    Returns False if `state` is too small to be compared by ranges, or `record` is no whole state. It also does if only one of
+    the two is linearizable, because the merge may then leave the other out (V10).
     """
     if not (is_worth_ranges(state) and is_state(record)):
         return False
@@ -193,8 +194,10 @@ def _as_purged(ended: Ended, result: bytes) -> bytes:
 def _chunks_without(
     state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides
 ) -> Iterator[CollectionChunk]:
-    """Yields chunks that remove the members for which `is_gone` is true. If fewer members stay than go, the chunks copy those
-    that stay into new trees instead.
+    """Yields chunks of work that remove the members for which `is_gone` is true. Each chunk is a function from the result so
+    far to the next result.
+
+    If fewer members stay than go, the chunks copy those that stay into new trees instead.
     """
     head = StateHead.of(state)
     if sides.fewer_are_left:
@@ -216,10 +219,10 @@ def _is_replaced(seen: Seen, kept: Container[Dot], version: Sibling) -> bool:
 
 
 def _dots_to_keep(record: bytes) -> Container[Dot]:
-    """Returns the dots of the record's living versions that an unlike collection may also have as members, and must not lose
-    in a merge.
+    """Returns the dots of the record's living versions, so that a merge does not remove these versions from the other record,
+    which may also have them.
 
-    The members of a large record are left out.
+    If the record is a collection that is large enough to be compared by ranges, the dots of its members are left out.
     """
     if (indexed := as_indexed(record)) is None:
         return records.dots_in(versions.living_versions(records.head_of(record)))

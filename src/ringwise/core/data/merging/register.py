@@ -100,10 +100,11 @@ def is_fast(ballot: bytes) -> bool:
 
 
 def votes_needed(owners: int) -> int:
-    """Returns how many of the owners have to accept a state with a fast ballot before it lasts.
+    """Returns how many of the owners have to accept a state with a fast ballot (one without a Paxos prepare) before that
+    state is chosen.
 
-    Two fast states have the same base, and only one may last. So two fast quorums and a majority have an owner in common
-    (L. Lamport, "Fast Paxos", 2006). With three owners, these are all.
+    Of two competing states, only one may be chosen. So any two such quorums and any majority must have an owner in common (L.
+    Lamport, "Fast Paxos", 2006). With three owners, the quorum is all three.
     """
     majority = owners // 2 + 1
     return owners - (majority - 1) // 2
@@ -130,7 +131,7 @@ def _taken_over(local: Register, other: Register) -> Register:
     greater promise.
 
     The new owner replaces an owner that may have accepted this state. So it needs the state even if it has already promised a
-    greater ballot. That is safe, because nobody has counted that promise alone.
+    greater ballot. That is safe, because no proposer has relied on the new owner's promise alone.
     """
     newest = max(local, other, key=lambda each: each.accepted)
     return newest._replace(promised=max(local.promised, other.promised))

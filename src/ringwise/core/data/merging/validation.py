@@ -67,8 +67,10 @@ def is_state_or_delta(record: bytes) -> bool:
 
 
 def fits_collection(record: bytes) -> bool:
-    """Returns whether a checked record without members can serve as the head of a large collection, to which members are
-    added.
+    """Returns whether the members of a restored collection can be added to this checked record, which has everything but the
+    members.
+
+    The record must be in its canonical encoding. A register of release 0.4.0 must not keep an earlier ordinary record.
     """
     if needs_conversion(record):
         return not conversion.hides_ordinary_state(record)

@@ -405,8 +405,9 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
     """Returns the few versions of a small collection that a change of some members has to examine.
 
     These are the members whose values begin with one of `starts`, all versions of other content types, and one member that
-    shows that the collection exists. Returns None if the caller has to examine the whole record: the collection is large or
-    has no plain member, some members may have ended, or the key has another type.
+    shows that the collection exists. Returns None if the caller has to examine the whole record: the collection is large, has
+    no version of `content_type`, or has fields with expiries; some members may have been deleted or have expired with the
+    key; or the key has another type.
     """
     # hot path
     if as_indexed(record) is not None:
@@ -455,9 +456,10 @@ def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
 
 
 def beside_members(record: bytes) -> list[Sibling]:
-    """Returns the versions among which a write of another type chooses the versions that it replaces.
+    """Returns the versions from which a write of another type, such as `SET` on a hash, chooses those that it replaces.
 
-    For a small record, these are all versions. The members of a large collection are represented by placeholders.
+    For a small record, these are all versions. In a large collection, one placeholder stands for all members of a type, so
+    that no page is read.
     """
     indexed = as_indexed(record)
     return records.unpack(record).siblings if indexed is None else ended_members.beside_members(indexed)
@@ -528,10 +530,11 @@ def registers(record: bytes) -> list[Sibling]:
 
 
 def collection_origin(record: bytes, wall_ms: int) -> int:
-    """Returns the origin for a new expiry of a collection, or 0 if the key has no collection and no HyperLogLog.
+    """Returns the *origin* to store with a new expiry of a collection, or 0 if the key has no collection and no HyperLogLog.
 
-    The origin is the stamp of the last write before the collection's first `EXPIRE`. It keeps the new expiry from overruling
-    the expiry of an older collection with the same name (V7).
+    The origin is the stamp of the last write before the collection's first `EXPIRE`, and tells this collection from earlier
+    ones under the same key. So the new expiry cannot postpone the expiry of an earlier collection, which would bring its
+    members back (V7).
     """
     indexed = as_indexed(record)
     living = records.unpack(head_of(record)).siblings if indexed is None else indexed.others
@@ -550,7 +553,7 @@ def values(record: bytes) -> list[Sibling]:
 def adds_sibling(before: bytes, after: bytes) -> bool:
     """Returns whether a write has left several concurrent values, and has grown the record by more than SIBLING_HEAD_BYTES.
 
-    A deletion never grows a record that much.
+    That limit keeps a deletion from counting, because a tombstone never grows a record that much.
     """
     return len(after) - records.size_of(before) > SIBLING_HEAD_BYTES and len(values(after)) > 1
 
@@ -696,11 +699,11 @@ def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
 
 
 def is_dead(record: bytes, wall_ms: int) -> bool:
-    """Returns whether the record was last written before `wall_ms`, and all its values are deleted or have expired by then
-    (V8).
+    """Returns whether tombstone collection may drop the record: it was last written before `wall_ms`, and all its values are
+    deleted or have expired by then (V8).
 
-    Returns False if the record remembers increments of a session, because a repeated increment would count again without it
-    (V9).
+    Returns False if its context has the dots of increments that a client's session has numbered. Without these dots, an
+    increment that the client repeats would count twice (V9).
     """
     # hot path
     if not record or (form := record[FORM_AT]) == PLAIN:
@@ -819,8 +822,9 @@ def context_of_version(record: bytes, version: Sibling) -> Context:
 
 
 def _has_many_members(record: bytes) -> bool:
-    """Returns whether the record is a collection with so many members that a context with a gap for each of their dots would
-    be too long.
+    """Returns whether the record is a collection that is too large to be stored without separate pages.
+
+    A client's context that had to leave out the dot of each of its members would be too long.
     """
     return (state := collection_in(record)) is not None and not is_inline(state)
 

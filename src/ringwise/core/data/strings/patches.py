@@ -116,8 +116,10 @@ def rebuilt(record: bytes, patch: bytes) -> bytes:
 
 
 def value_to_patch(record: bytes) -> bytes | None:
-    """Returns the newest value of a plain or general record, to which the edits of a first patch apply, or None if there is
-    no such value.
+    """Returns the newest value of a record that has no members and no pages, or None for any other record, or if it has no
+    value.
+
+    When such a string is edited in place for the first time, the edits apply to this value.
     """
     newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None
     return None if newest is None else newest.value

@@ -70,7 +70,7 @@ Number: TypeAlias = int | Decimal
 
 
 def is_value(sibling: Sibling) -> bool:
-    """Returns whether a version is a plain value or a tombstone, rather than a member, a contribution or an expiry."""
+    """Returns whether a version is a plain value or a tombstone, rather than a member, an increment or an expiry."""
     return sibling.content_type[:1] != "\0"
 
 
@@ -109,10 +109,11 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
 
 
 def without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
-    """Returns the siblings without those tombstones of expired values whose expiry a later `EXPIRE` or `PERSIST` has changed.
+    """Returns the siblings without the tombstones that stand for expired values, if a later `EXPIRE` or `PERSIST` has changed
+    their expiry.
 
-    A tombstone with an expiry is the remainder of an expired value (V12). The later command cannot have known that value. So
-    it was meant for an older value, which the tombstone must no longer hide.
+    A node may replace an expired value by a tombstone with the same expiry, to save space (V12). The later command cannot
+    have seen that value. So it was meant for an older, concurrent value, which the tombstone must no longer hide.
     """
     return [
         each
@@ -154,10 +155,10 @@ def deleted_stamp(siblings: Iterable[Sibling]) -> int:
 
 
 def cut_of_value(version: Sibling) -> int:
-    """Returns the stamp from which the counters in a hash's fields begin anew because of this plain value or tombstone: its
-    cut.
+    """Returns the *cut* that a plain value or tombstone sets for a hash under the same key: increments of fields that began
+    before this stamp no longer count.
 
-    That is the version's own stamp. The tombstone of a `DEL` that found nothing keeps the earlier cut instead.
+    The cut is the version's own stamp. The tombstone of a `DEL` that found the key absent keeps the earlier cut instead.
     """
     return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
 
@@ -180,23 +181,25 @@ def cut_tag(cut: int) -> bytes:
 
 
 def cut_in(tagged: bytes) -> int | None:
-    """Returns the cut in the tag of a contribution, which is the time from which its counter began at zero.
+    """Returns the time from which a counter began at zero, its *cut*, from the tag with which the value of an increment
+    begins.
 
-    Returns None if the tag names a base value instead.
+    Returns None if the tag instead names a base value to which the increment adds.
     """
     return int.from_bytes(tagged[1:_CUT_TAG_BYTES], "big") if tagged[:1] == b"\0" else None
 
 
 def amount_in(tagged: bytes) -> bytes:
-    """Returns the amount of a contribution, which is the bytes behind its tag."""
+    """Returns the amount in the value of an increment, as text. It follows the tag that says to what the amount is added."""
     return tagged[_BASE_TAG_BYTES if tagged[0] else _CUT_TAG_BYTES :]
 
 
 def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
-    """Returns only the latest contribution of each actor, which includes the amounts of that actor's earlier contributions.
+    """Returns only the latest contribution of each actor. A contribution is a version with the sum of all that its actor has
+    added to a counter.
 
-    An actor may have several. A node that has missed a change still has the previous contribution (V3). And if a client
-    repeats an increment of its session, two nodes may write it at different times.
+    The list may have several of one actor. A node that has missed a change still has the previous contribution (V3). And if a
+    client repeats an increment of its session, two nodes may write it at different times.
     """
     if len(contributions) < 2:
         return contributions
@@ -209,8 +212,10 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
 
 
 def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Returns the stamp of the latest deletion or expiry of which the siblings have a trace. A counter that began after it
-    still counts.
+    """Returns the stamp of the key's latest deletion or expiry, as far as the siblings show it.
+
+    Increments of a counter that began at zero after this stamp count, even if their node had not seen that deletion or
+    expiry.
     """
     base = newest_of(siblings)
     register = register_of(siblings)

@@ -215,9 +215,9 @@ def span(start: int, stop: int, size: int) -> tuple[int, int]:
 
 
 def tag_of(writer: bytes, stamp: int) -> bytes:
-    """Returns the 8 bytes that end the positions of one write, so that concurrent pushes get different positions.
+    """Returns the 8 bytes with which all list positions of one write end, so that concurrent pushes get different positions.
 
-    The last byte is never 0, so different positions are different fractions.
+    Positions are compared as fractions, in which trailing zeros would make no difference. So the last byte is never 0.
     """
     return (xxh3_64_intdigest(writer + stamp.to_bytes(8, "big")) | 1).to_bytes(_TAG_BYTES, "big")
 

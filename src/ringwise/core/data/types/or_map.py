@@ -110,9 +110,9 @@ def amount_of(contribution: Sibling) -> Payload:
 
 
 def cut_of(contribution: Sibling) -> int | None:
-    """Returns the cut of a field's contribution, which is the stamp from which its counter began at zero.
+    """Returns the stamp from which the counter of a field began at zero, its *cut*, as this increment of the field has it.
 
-    Returns None if the contribution adds to an entry instead.
+    Returns None if the increment instead adds to a value that `HSET` or `ZADD` has written.
     """
     # hot path
     value = contribution.value
@@ -121,7 +121,7 @@ def cut_of(contribution: Sibling) -> int | None:
 
 
 def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
-    """Returns the value of a new entry that sets the field `name` to `payload`.
+    """Returns the encoded value of a new entry, the version with which `HSET` or `ZADD` sets the field `name` to `payload`.
 
     `field` is the field's previous state. The entry notes whether that state was ever incremented.
     """
@@ -207,7 +207,8 @@ def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float
 class Field:
     """Is the state of one field of a hash, or of one member of a sorted set, as computed from its versions.
 
-    `base` is its newest entry, and `counted` has the increments that add to that entry.
+    An *entry* is a version that `HSET` or `ZADD` has written. `base` is the newest entry, and `counted` has the increments
+    that add to it.
     """
 
     __slots__ = ("_contributions", "_kind", "base", "counted", "ended", "expiry_ms", "tag", "versions")
@@ -258,7 +259,8 @@ class Field:
         """Applies the field's newest expiry: notes its time, or ends the field if that time has passed. An expiry older than
         the value is ignored.
 
-        A counter that has begun after the expiry, without having seen the field, also shows that the time has passed.
+        The field also ends, whatever `wall_ms` says, if one of the increments `added` has begun a new counter after the time
+        of the expiry. Only such later increments then count.
         """
         if self.base is not None:
             applies = age_key(expiry) > age_key(self.base)
@@ -376,8 +378,9 @@ class FieldRows(Rows, Protocol):
 class Fields(Members):
     """Is a view of the fields of a hash, or of the members of a sorted set, as they are at `wall_ms`.
 
-    Most fields have a single version, an entry. Such a *simple* field is read without making a `Field`, because collections
-    have many.
+    Most fields have a single version: an *entry*, which `HSET` or `ZADD` has written. Such a *simple* field is read without
+    making a `Field`, because collections have many. A field is *absent* if it still has versions, but was removed or has
+    expired.
     """
 
     __slots__ = ("_rows", "_wall_ms", "kind")

@@ -65,7 +65,11 @@ class Limits(Protocol):
 
 
 class Members:
-    """Is a view of the members of a set at `wall_ms`, together with the key's versions that belong to no member."""
+    """Is a view of the members of a set at `wall_ms`, together with the key's versions that belong to no member.
+
+    These include expiries and *member tombstones*. A member tombstone is the version that a removal of members leaves, so
+    that the record's greatest stamp does not fall.
+    """
 
     __slots__ = ("by_name", "cut", "obsolete", "registers", "tombstones")
 

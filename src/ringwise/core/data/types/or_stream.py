@@ -51,9 +51,12 @@ _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits 
 
 
 class Stream(Elements):
-    """Is an immutable view of a stream. Its sorted rows are its consumers, groups, pending entries, entries and head.
+    """Is an immutable view of a stream. Its sorted rows are its consumers, groups, pending entries and entries, and the
+    *head*, which has the last id and the counts.
 
-    So it has no rows only if the key is absent. `consumers`, `pending` and `page` pause if they take long (B6).
+    So it has no rows only if the key is absent. A group's *cursor* says up to which id the group has delivered entries. The
+    stream's *epoch* changes whenever a merge may have added entries below the last id, which a cursor of an earlier epoch may
+    have missed. `consumers`, `pending` and `page` pause if they take long (B6).
     """
 
     __slots__ = ("_record",)
@@ -212,8 +215,10 @@ class Stream(Elements):
             at = following
 
     def _by_consumer(self) -> Tree | None:
-        """Returns the index of pending entries by consumer, or None if the stream is small, or only some rows of its record
-        count.
+        """Returns the index of pending entries by consumer, or None if the stream has none, as when it is small.
+
+        It also returns None if this view has filtered the record's rows, as after a concurrent `DEL`, because the index would
+        not match them.
         """
         indexed = as_indexed(self._record)
         for each in () if indexed is None else indexed.bodies or (indexed,):
@@ -222,11 +227,10 @@ class Stream(Elements):
         return None
 
     def epoch(self) -> bytes:
-        """Returns the epoch that a group's cursor notes. The epoch changes whenever entries may have appeared below the last
-        id.
+        """Returns the stream's present epoch, which changes whenever entries may have appeared below the last id.
 
-        It includes the changes that the record still lacks. A head may arrive before the head that it replaces, whose entries
-        then follow (V3).
+        It is the epoch in the head, hashed with the dots of any changes that the record still lacks. A later `XADD` may
+        arrive before an earlier one, whose entries then appear below the last id (V3).
         """
         epoch = self.head().epoch
         indexed = as_indexed(self._record)
@@ -236,8 +240,8 @@ class Stream(Elements):
     def _holds(self, cursor: Cursor) -> bool:
         """Returns whether the cursor is known to have passed all entries up to its id.
 
-        That needs the stream's present epoch. The record must also have seen all that the cursor has seen, because a cursor
-        may arrive before the head that it has seen.
+        For that, the cursor must have the stream's present epoch. The record must also have seen all writes that the cursor
+        has seen, because the cursor may arrive here before a write that changes the epoch.
         """
         seen = versions.seen_dots(self._record)
         return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))

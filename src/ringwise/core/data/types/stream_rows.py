@@ -84,7 +84,9 @@ class Head(NamedTuple):
 
 
 class Cursor(msgspec.Struct, array_like=True, frozen=True):
-    """A group has delivered the entries up to an id, as far as the record had them then."""
+    """Says that a group has delivered the entries up to `id` whose dots are in `vector` or `cloud`: those that the record had
+    at that time.
+    """
 
     id: Id
     epoch: bytes
