@@ -42,7 +42,7 @@ class Attempt(NamedTuple):
 
 
 class DamageFound(NamedTuple):
-    """Ends the batches of an attempt in the place of a `TaskRead`."""
+    """Tells that an attempt to read a task has met damage, and in which nodes' snapshots. It comes instead of the `TaskRead`."""
 
     texts: dict[NodeId, str]
 
@@ -53,7 +53,7 @@ Read: TypeAlias = Callable[[Attempt], Iterable[Item]]
 
 @dataclass(frozen=True)
 class AttemptReader:
-    """Turns attempts into batches. It can be sent to another process."""
+    """Reads the rows of a restore task from local files, and encodes them as batches. It can be sent to another process."""
 
     backup: Backup
     files: Mapping[NodeId, EngineFiles]
@@ -73,7 +73,11 @@ class AttemptReader:
 
 
 class BackupDonor:
-    """Has a backup and its files. Its methods raise StorageError, PageUnreadable, OSError, and StoreError for S3."""
+    """Supplies the rows of a backup to a restore, and fetches the backup's remote files while they are needed.
+
+    A *task* is the rows of some buckets in some slots, which are restored as one unit. The methods raise StorageError,
+    PageUnreadable, OSError, and StoreError for S3.
+    """
 
     def __init__(self, backup: Backup, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
         """Checks that no snapshot lacks an SSTable.
@@ -90,7 +94,10 @@ class BackupDonor:
         self._has_remote_files = bool(remote)
 
     def verify(self, node: NodeId, show: Callable[[int], None]) -> None:
-        """Reads and checks the whole snapshot of a node, which gives its manifest a table of contents. `show` gets each slot."""
+        """Reads and checks the whole snapshot of a node, and calls `show` with each slot that it reaches.
+
+        Afterwards the snapshot's manifest in memory has a table of contents, even if the release that wrote it made none.
+        """
         with self._present({node: self.files[node].paths}):
             self.backup.snapshots[node].verify(show)
 
@@ -99,7 +106,7 @@ class BackupDonor:
         return tasks_of(self.backup, sum(each.lsm_bytes for each in files), sum(each.btree_bytes for each in files))
 
     def unsettled(self) -> Unsettled:
-        """Reads the hints of all snapshots, and returns the writes that wait among them."""
+        """Reads the hints of all snapshots, and returns the writes among them that still have to be merged into their keys."""
         hints = (hint for node in self.backup.snapshots for hint in self._hints_of(node))
         return unsettled_in(self.backup, hints, self._record_of)
 
@@ -111,10 +118,12 @@ class BackupDonor:
             self._fetched.expect(number, _all_of(self._paths_for(task.slots, task.buckets)))
 
     def batches(self, number: int, task: Task, read: Read) -> Generator[Item]:
-        """Yields the batches of a task, and then its `TaskRead`. `read` is an `AttemptReader`, here or in another process.
+        """Yields the batches of a task, and then a `TaskRead` with its totals. `read` is an `AttemptReader`, here or in
+        another process.
 
-        After a `DamageFound`, the batches begin again, with the equal copies of other snapshots. That does no harm, because a
-        record replaces the one that an owner has. If there are no such copies, it raises BackupUnusable.
+        If a snapshot proves damaged, it yields a `DamageFound`, and begins the task again with equal copies from other
+        snapshots. Rows that are sent twice do no harm, because a record replaces the one that an owner has. If no other
+        snapshot has an equal copy, it raises BackupUnusable.
         """
         avoided: frozenset[NodeId] = frozenset()
         while True:
@@ -164,14 +173,19 @@ class BackupDonor:
 
     @contextmanager
     def _present(self, paths: Paths, number: int | None = None) -> Iterator[None]:
-        """Has these files on this machine during the block."""
+        """Fetches these files if they are remote, and keeps them on this machine during the `with` block.
+
+        `number` is the number under which this use was announced to `FetchedFiles.expect`.
+        """
         with self._fetched.held(_all_of(paths), number):
             if damage := self._fetch(paths):
                 raise BackupUnusable(". ".join(damage.values()))
             yield
 
     def _fetch(self, paths: Paths) -> dict[NodeId, str]:
-        """Fetches files that are held. Returns, by node, why a file of its snapshot is unusable."""
+        """Fetches files for which the caller has reserved room (`FetchedFiles.held`). Returns, for each node whose snapshot
+        has an unusable file among them, the text of the error.
+        """
         with ThreadPoolExecutor(FETCHED_AT_ONCE) as pool:
             fetches = [(node, pool.submit(self._fetched.fetch, path)) for node in paths for path in paths[node]]
         damage = {}

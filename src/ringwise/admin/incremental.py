@@ -46,7 +46,10 @@ _FILE_KEY = re.compile(rf"{FOLDER}/[0-9a-f]{{32}}\.{BACKUP_NAME.pattern}")
 
 
 class FileList(msgspec.Struct, frozen=True):
-    """Has the files of each snapshot by its name, and for each digest the name of the backup that uploads it."""
+    """Lists the files of one backup in S3, by the names of their snapshots.
+
+    Backups share unchanged files. So it also has, for each file's digest, the name of the backup that uploads that file.
+    """
 
     snapshots: dict[str, list[SnapshotFile]]
     uploaders: dict[str, str]
@@ -71,7 +74,11 @@ _decode_summary = msgspec.json.Decoder(Summary).decode
 
 
 class IncrementalUpload:
-    """Stores one backup. Its methods raise StoreError. What it has uploaded before a failure serves the next backup."""
+    """Stores one backup in S3, and uploads only the files that no earlier backup has stored. Its methods raise StoreError.
+
+    The backup's *file list* is written first, and its *summary* last. What was uploaded before a failure serves the next
+    backup.
+    """
 
     def __init__(
         self, store: ObjectStore, name: str, snapshots: dict[str, list[SnapshotFile]], warn: Callable[[str], None]
@@ -92,8 +99,10 @@ class IncrementalUpload:
         self._stored = set(shared)
 
     def add(self, file: SnapshotFile, pieces: Iterable[bytes]) -> int:
-        """Uploads a file, and returns its size. If the store has the file, it takes no piece, and returns 0. Raises
-        BackupUnusable, too.
+        """Uploads a file with the content `pieces`, and returns its size. Raises BackupUnusable if the content has a wrong
+        digest.
+
+        If the object store has the file already, it returns 0 without reading `pieces`.
         """
         if file.digest in self._stored:
             return 0

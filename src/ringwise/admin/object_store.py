@@ -137,7 +137,7 @@ class ObjectStore:
     def _repeated(self, request: Callable[[], T]) -> T:
         """Runs a request, and repeats it for up to PATIENCE_S while its connection breaks.
 
-        obstore itself repeats neither a listing that is cut, nor a silent deletion.
+        obstore has retries of its own, but not for a listing whose reply breaks off, nor for a deletion that gets no reply.
         """
         deadline_s = time.monotonic() + PATIENCE_S
         pause_s = PAUSE_S_MIN
@@ -154,8 +154,8 @@ class ObjectStore:
     def _objects(self, folder: str | None) -> Sequence[Any]:
         """Lists the objects in a folder, or directly under the prefix, as obstore describes them.
 
-        Every command begins with a listing. An address that has never answered is probably wrong, so the first one is tried
-        only a few times.
+        Every command begins with a listing. If that first listing gets no answer, the address is probably wrong, so it is
+        tried only a few times. Later listings, and a first one that finds the store busy, are repeated for up to PATIENCE_S.
         """
         if not self._has_answered:
             self._has_answered = True

@@ -22,9 +22,11 @@ _DIED = "a process of this command has died; has the machine run out of memory?"
 
 @contextmanager
 def in_a_process(function: Callable[[A], Iterable[T]]) -> Iterator[Callable[[A], Iterable[T]]]:
-    """Yields a function that has another process call `function`. The caller takes all items before it calls it again.
+    """Starts a process for the `with` block, and provides a stand-in for the generator function `function` that runs it
+    there.
 
-    The items raise what `function` raises, and ChildProcessError if the process dies.
+    The caller must exhaust the iterator of one call before it makes the next call. That iterator raises what `function`
+    raises, and ChildProcessError if the process dies.
     """
     context = multiprocessing.get_context("spawn")  # A fork would lack the threads of RocksDB.
     ours, theirs = context.Pipe()

@@ -64,8 +64,10 @@ class S3Backups:
         return sorted(listed)
 
     def catalog(self) -> list[SavedBackup]:
-        """Returns all backups of the prefix, the oldest first, with the state, the end and the snapshots that their own
-        objects tell.
+        """Returns all backups of the prefix, the oldest first.
+
+        Unlike `listed`, it reads an object of each backup, to learn its exact state, when it ended, and the names of its
+        snapshots.
         """
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
@@ -151,11 +153,11 @@ class S3Backups:
             self._warn(warning)
 
     def _described(self, saved: SavedBackup) -> SavedBackup | None:
-        """Returns a listed backup with what its summary, file list or archive tells, or None if it was removed since the
-        listing.
+        """Completes an entry of `listed` from the backup's summary, file list or archive. Returns None if the backup was
+        removed since the listing.
 
-        If its stored end is no date, the time of its object counts, which is later. If it cannot be read, its `fault` says
-        why.
+        If the stored end time is no valid date, the entry keeps the time of its object in S3, which is later. If the backup
+        cannot be read, the result's `fault` says why.
         """
         try:
             if saved.state == State.UNFINISHED:

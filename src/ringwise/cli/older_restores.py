@@ -27,7 +27,10 @@ from ringwise.storage.backups.tasks import Batch, Owners, TaskRead, with_indexes
 
 
 class OlderCluster(NewCluster):
-    """Stands for members that take no rows in bulk. It keeps their notes itself."""
+    """Stands for members of 0.8.0 or earlier, which know only `RW.RESTORE LOAD`.
+
+    They keep no notes of their finished tasks, so this object keeps the notes in memory, and a second run begins anew.
+    """
 
     def __init__(self, name: str, clients: Mapping[NodeId, NodeClient], owners: Owners, takes_chunks: bool) -> None:
         """Begins without notes. Unless `takes_chunks` is set, the members need each large collection as one record."""
@@ -60,9 +63,11 @@ class OlderCluster(NewCluster):
 
 
 def older_batches(runs: Iterator[Run], owners: Owners, takes_chunks: bool) -> Iterator[Batch | TaskRead]:
-    """Yields the batches of `RW.RESTORE LOAD` for the rows of a task, and then their sums.
+    """Yields the batches of `RW.RESTORE LOAD` for the rows of a task, and then a `TaskRead` with the number of records and
+    the Merkle root of each owner's rows.
 
-    Raises OverflowError for a record that the members cannot take.
+    With `takes_chunks`, large collections are sent in parts. Raises OverflowError for a record that is too large for the
+    members.
     """
     waiting: defaultdict[NodeId, list[tuple[bytes, bytes]]] = defaultdict(list)
     waiting_bytes: defaultdict[NodeId, int] = defaultdict(int)

@@ -38,7 +38,11 @@ TaskNotes = Mapping[NodeId, Mapping[bytes, TaskNote]]  # It has those of each me
 
 
 class NewCluster:
-    """Stands for the members that are being restored. Its methods raise CallError."""
+    """Stands for the members that are being restored. Its methods raise CallError.
+
+    A *task* is the rows of some buckets in some slots. Each of its owners gets its part as one *stream* of batches, and then
+    stores a *note* that it has finished the task. By these notes, an interrupted restore is resumed.
+    """
 
     def __init__(self, name: str, clients: Mapping[NodeId, NodeClient], owners: Owners) -> None:
         self.name = name
@@ -46,7 +50,7 @@ class NewCluster:
         self.owners = owners
 
     def workers_for(self, tasks: int) -> int:
-        """Returns how many of so many tasks should be under way at once."""
+        """Returns how many tasks should run in parallel, if `tasks` of them are to be restored."""
         return max(1, min(usable_cores(), tasks // TASKS_OF_A_PROCESS))
 
     def batch_maker(self) -> Callable[[Iterator[Run]], Iterator[Batch | TaskRead]]:
@@ -54,7 +58,9 @@ class NewCluster:
         return partial(batches_of, owners=self.owners)
 
     def notes(self) -> TaskNotes:
-        """Asks each member which tasks it has on its disk."""
+        """Asks each member for the notes of the tasks that it has finished. Returns them by member and by the name of the
+        task.
+        """
 
         def ask(member: NodeId) -> dict[bytes, TaskNote]:
             reply = self.call(member, "NOTES")
@@ -70,7 +76,7 @@ class NewCluster:
         return {member for member in task.members(self.owners) if name not in notes[member]}
 
     def send(self, member: NodeId, stream: str, position: int, batch: bytes) -> None:
-        """Sends a batch that begins at this position of its stream, and waits until the member has stored it."""
+        """Sends a batch that begins at the byte offset `position` of its stream, and waits until the member has stored it."""
         for at in range(0, len(batch), PIECE_BYTES):
             self.call(member, "ROWS", stream, str(position + at), str(len(batch)), batch[at : at + PIECE_BYTES])
 

@@ -20,6 +20,12 @@ _CHECKSUM_BYTES, _HEAD_BYTES = 8, 12
 
 
 class DiskMarkFile:
+    """Stores a data directory's *lineage* in two equal files: its own disk marks, and the last ones of the other members.
+
+    A disk mark is a counter that a node saves and tells its peers, so that they can recognize an old copy of its directory
+    (T9).
+    """
+
     def __init__(self, disk: Disk) -> None:
         """Reads the lineage from the first intact file. The lineage is empty in a directory that has made no disk mark.
 

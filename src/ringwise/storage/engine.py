@@ -58,6 +58,13 @@ class FlushWriter(Protocol):
 
 
 class Engine(Protocol):
+    """An ordered, persistent map from storage key to record, to which only flushes of the memtable add rows.
+
+    A row key is a client's key behind the prefix of its bucket, and a storage key adds the slot and a hash. Large collections
+    are stored as a *head* row and further rows, their *pages*. The *summaries* are the Merkle trees, the counts and the
+    expiry index.
+    """
+
     @property
     def position(self) -> int:
         """Returns the position in the commit log below which the engine has every write. It is 0 in a new engine."""

@@ -127,11 +127,12 @@ class Identity:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last start that was {content.durable}")
 
     def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
-        """Records that a run begins with a log that ends at `log_end`. Returns whether the start is proven to have lost no
-        write.
+        """Records that the node starts with a commit log that ends at `log_end`. Returns whether it is certain that no write
+        was lost since the last run.
 
-        That takes a clean stop at this very position, in a directory that is no copy. Otherwise the node draws a new
-        incarnation, so that it reuses no dot. Raises LogMissing if the log has become shorter.
+        That is certain only after a clean stop at this very position, in a directory that is no copy. Otherwise the node
+        draws a new incarnation, which is part of the ids (dots) of its writes, so that no new write gets the id of a lost
+        one. Raises LogMissing if the log has become shorter.
         """
         content = self._content
         self.check_log_end(log_end)

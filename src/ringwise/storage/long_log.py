@@ -32,9 +32,11 @@ T = TypeVar("T")
 
 
 def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: bool) -> None:
-    """Flushes and removes all segments but the last one, if the log takes more than its share of the free space.
+    """Flushes the older segments of the commit log to the engine one at a time, and removes each. It does so before the store
+    opens, and only if the log takes more than UNFLUSHED_ROOM_SHARE of the free disk space.
 
-    Raises FlushFailed if a segment has to stay, and otherwise the errors of a start. The log is whole in either case.
+    The last two files of the log stay. Raises FlushFailed if a segment cannot be flushed, and any error that opening a store
+    can raise. No write is lost in either case.
     """
     names = segments_of(disk)
     sizes = [(disk.path / name).stat().st_size for name in names]

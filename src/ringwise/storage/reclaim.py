@@ -68,8 +68,9 @@ class SpaceReclaimer:
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
         """Returns whether so much has been removed that the store should flush, and then `begin` a pass.
 
-        That takes a quarter of the bytes on disk, or of the rows. `removed_rows` and `removed_bytes` are totals since the
-        store opened. The sizes are checked at most once in LOOK_MS, and never during a pass.
+        That is so if the removals since the last pass amount to a quarter of the bytes on disk, or a quarter of the rows,
+        unless the store is smaller than DISK_BYTES_MIN. `removed_rows` and `removed_bytes` are totals since the store opened.
+        The sizes are checked at most once in LOOK_MS, and never during a pass.
         """
         rows = removed_rows - self._rows_before
         size = removed_bytes - self._bytes_before

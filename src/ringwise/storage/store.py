@@ -107,6 +107,10 @@ class Store(Records, StoreLog):
     """Stores the records of one node: in the commit log, the memtable, the cache and the engine.
 
     It implements `Store` of core/local/interface.py, which also documents the methods that have no docstring here.
+
+    A *turn* is one iteration of the event loop. The *summaries* are the Merkle tree, the counts and the expiry index.
+    *Ingested* rows come in bulk, and bypass the log and the memtable. A *purge* removes the rows of emptied and dropped
+    buckets, except for the buckets in `held`, whose rows are still being saved so that the emptying can be undone (S13).
     """
 
     def __init__(
@@ -395,7 +399,8 @@ class Store(Records, StoreLog):
     def _next_position(self) -> int:
         """Appends an empty entry to the commit log, and returns the new end position. Raises WritingEnded.
 
-        The position names the next flush (S6) and its pages, so it has to change even if no write is logged.
+        A flush and its pages are identified by the log position (S6). So two flushes need different positions, even if their
+        rows have bypassed the log.
         """
         return self._log.append([_NO_ROWS])
 
@@ -489,9 +494,9 @@ class Store(Records, StoreLog):
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
         """Requests an early flush or compaction, if the disk's free `space` calls for it (S12).
 
-        A flush frees the log when that or the memtable takes too much of the room. A compaction is considered if the disk's
-        `level` is not AMPLE, or after one has failed. `compaction_bytes` is the free space that a compaction needs if nothing
-        was removed.
+        A flush, which frees the log, is requested if the log or the unflushed writes are large in relation to the free space.
+        A compaction is considered if the disk's `level` is not AMPLE, or after a compaction has failed. `compaction_bytes` is
+        the free space that a compaction needs if nothing was removed.
         """
         is_flush_pending = self._flush is not None or self._flush_due or self._checkpoints.waiting
         if self.failed or is_flush_pending:
@@ -508,11 +513,12 @@ class Store(Records, StoreLog):
             self._flush_due = True
 
     def pace_rewrites(self, space: Space, compaction_bytes: int, refuses_growth: bool) -> None:
-        """Sets `is_paced`, which makes the store refuse writes, if its files have grown too far into the reserve of a full
-        disk.
+        """Sets `is_paced`, which makes the store refuse all writes, if its files have grown too far into the reserve of a
+        full disk.
 
-        A cluster that `refuses_growth` still takes commands such as EXPIRE, which store a value again (S12). The refusal
-        lasts until the next compaction has ended, and applies only if a compaction is running or would fit.
+        `refuses_growth` says that the cluster already refuses commands that add data. It still takes commands such as EXPIRE,
+        which store a value again, so the files grow until a compaction removes the old copies (S12). The store refuses writes
+        until that compaction has ended, and only if a compaction is running or would fit.
         """
         stored_bytes = self._engine.table_bytes + self.flush_bytes
         if not refuses_growth:
@@ -699,7 +705,8 @@ class Store(Records, StoreLog):
         """Recounts the memtable, and returns whether it has room after all, because the same keys were written again and
         again.
 
-        It returns False anyway if the log is long, because the next start replays everything above the engine's position.
+        If the unflushed part of the log is long, it returns False whatever the count, so that a flush keeps the replay at the
+        next start short.
         """
         self._count_memtable()
         if self._log.position - self._engine.position > REPLAY_FACTOR * self._memtable_bytes_max:
@@ -732,7 +739,8 @@ class Store(Records, StoreLog):
     def _freeze(self) -> Flush:
         """Freezes the memtable and the summaries, starts an empty memtable, and returns the new flush of the frozen one.
 
-        The flush includes records that were put in this turn, but are not logged yet. A start would replay them as well.
+        The flush includes records that were put in this turn, but are not logged yet. That does no harm: they are logged
+        behind the flush's position, so a start only replays them once more.
         """
         self._flush_due = False
         if self._drops.needs_flush:
@@ -798,8 +806,8 @@ class Store(Records, StoreLog):
     def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
         """Replaces a collection that was just flushed, and any newer state of it, by a form that takes less memory.
 
-        That form has no stored pages in memory, and at most `revisions_bytes_max` of revisions. Otherwise these would fill
-        the next memtable at once.
+        That form refers to the stored pages instead of holding them, and keeps at most `revisions_bytes_max` of its recent
+        deltas. Otherwise the pages and deltas would fill the next memtable at once.
         """
         if not (self.writes_pages and self._frozen):
             return
@@ -844,10 +852,12 @@ class Store(Records, StoreLog):
         self._ingested.flushed()
 
     def _report_overload(self) -> None:
-        """Sets the condition `memtable_full` if the store stays overloaded or its flush fails, and clears it afterwards.
+        """Sets the condition `memtable_full` if the store is overloaded, and has been so for OVERLOADED_MS or its flush
+        fails. Clears the condition when the overload ends.
 
-        It also notes whether changed pages have piled up. They count only behind a stuck flush, because a collection that is
-        kept whole may have that many for ever.
+        It also notes whether the changed pages of large collections take so much memory that the store counts as overloaded.
+        That applies only while a flush is stuck, because a collection that is not stored as pages may take that much memory
+        for ever.
         """
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES

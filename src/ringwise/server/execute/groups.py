@@ -18,8 +18,11 @@ def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
 
 
 def keys_of_step(call: Call) -> list[bytes]:
-    """Returns the keys of a command if it runs as one step on their group, and else an empty list. It does so in a grouped
-    bucket, or if several keys share a hash tag, unless the command is too large.
+    """Returns the keys of a command if it runs as one step on their group, and else an empty list.
+
+    A command runs so if all its keys are in one group, and either the bucket is grouped or the command has several keys with
+    a hash tag. Exceptions are commands above ARGUMENTS_MAX or BYTES_MAX, Ringwise's own commands, and all commands in a
+    bucket that has a merge function.
     """
     bucket = call.node.bucket
     command = call.command

@@ -100,9 +100,11 @@ def check_backups(directory: Path) -> list[Path]:
 def begin_snapshot(
     directory: Path, backup: str, name: str, node: NodeId, data: Path | None = None
 ) -> tuple[Path, Path | None]:
-    """Creates the directory of a node's snapshot. Returns it, and the node's last finished snapshot if there is one.
+    """Creates the directory for a node's snapshot in a backup. Returns that directory, and the node's last finished snapshot
+    or None.
 
-    A client has chosen `directory`. So it must exist, and have nothing but backups. Raises BackupUnusable and OSError.
+    It also removes the unfinished snapshots of other backups. A client has chosen `directory`, so the function writes there
+    only if it exists, has nothing but backups, and lies outside the `data` directory. Raises BackupUnusable and OSError.
     """
     if not BACKUP_NAME.fullmatch(backup):
         raise BackupUnusable("the name of a backup is a time, such as 20261225-040618.123")
@@ -248,12 +250,12 @@ class Snapshot:
 
 
 def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
-    """Returns the finished snapshots of the backup in `path`, which is one backup or has several. Raises BackupUnusable if
-    there are none.
+    """Returns the finished snapshots of one backup. `path` is that backup, or a directory with several. Raises BackupUnusable
+    if there is no finished snapshot.
 
-    Of several backups, it takes the newest one that was not interrupted; with `partial`, the newest one with a finished
-    snapshot. A backup that only lacks a snapshot is not passed over: that snapshot may not be copied yet, and an older backup
-    has older data. A backup from the future counts as older than all others.
+    Of several backups, it prefers the newest one that was not interrupted; with `partial`, the newest one with a finished
+    snapshot. A backup in which a member's snapshot is merely absent is still chosen, because that snapshot may not be copied
+    yet, and an older backup has older data. A backup that is dated in the future counts as older than all others.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:

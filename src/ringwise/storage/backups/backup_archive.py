@@ -55,9 +55,10 @@ def unpack(stream: BinaryIO, directory: Path) -> None:
 def unpack_small_files(
     stream: BinaryIO, directory: Path, read: Callable[[int, int], Iterable[bytes]]
 ) -> dict[Path, RemoteFile]:
-    """Puts the small files of an uncompressed archive into the directory, and seeks past those that have rows.
+    """Unpacks an uncompressed archive into the directory, except for the large files with the rows, which it seeks past.
 
-    Returns these by their paths. `read` yields the bytes of the archive between two offsets. Raises BackupUnusable and OSError.
+    Returns a `RemoteFile` for each skipped file, by the path that the file would have. `read` yields the bytes of the archive
+    between two offsets. Raises BackupUnusable and OSError.
     """
     skipped = _unpack(stream, directory, "r:", is_large)
     return {

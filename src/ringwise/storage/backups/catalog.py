@@ -47,7 +47,7 @@ class SavedBackup(NamedTuple):
 
     @property
     def key(self) -> str:
-        """Returns the last part of its place."""
+        """Returns the last part of the backup's path or URL: the name of its directory, or the key of its object in S3."""
         return self.place.rpartition("/")[2]
 
     def is_of(self, document: Document) -> bool:
@@ -65,7 +65,9 @@ def is_date(wall_ms: int) -> bool:
 
 
 def partial_state(document: Document, present: Collection[NodeId]) -> State:
-    """Returns the state of a backup that has the snapshots of only these members."""
+    """Returns the state of a backup that has the snapshots of only the `present` members: PARTIAL if it may lack an
+    acknowledged write, and otherwise ALL_WRITES.
+    """
     return State.PARTIAL if slots_at_risk(document, present) else State.ALL_WRITES
 
 
@@ -94,8 +96,8 @@ def _described(path: Path) -> SavedBackup:
 def _ended_ms(snapshot: Snapshot) -> int:
     """Returns the wall-clock time at which a snapshot was finished.
 
-    The manifest of an earlier release lacks that time, so the time of its file counts, but none before the start of the
-    backup.
+    The manifest of an earlier release lacks that time. The result is then the modification time of the manifest's file, or
+    the start of the backup if that is later.
     """
     if is_date(snapshot.manifest.ended_ms):
         return snapshot.manifest.ended_ms

@@ -65,7 +65,7 @@ class EngineFiles:
         return [*self._always, *map(self._path_of, self._tables), *self._btree]
 
     def needed_for(self, sections: Collection[bytes]) -> set[Path]:
-        """Returns the files that are needed to read these sections."""
+        """Returns the files that are needed to read these sections. A section is the rows of one bucket in one slot."""
         of_lsm = [each for each in sections if not is_btree_row(bucket_of(each))]
         tables = self._overlapping(_OWN_KEYS, _OWN_KEYS * 2)
         if of_lsm:

@@ -44,9 +44,11 @@ class FetchedFiles:
 
     @contextmanager
     def held(self, paths: Iterable[Path], task: int | None = None) -> Iterator[None]:
-        """Keeps these files during the block, once they are fetched. It may first wait until other tasks leave room.
+        """Reserves room for these files, and keeps them from being deleted during the `with` block. The caller still has to
+        `fetch` them.
 
-        `task` is the number under which `expect` has announced this use.
+        It may first wait until other tasks leave room. `task` is the number under which `expect` has announced this use.
+        After the block, the files that no task holds or expects are deleted.
         """
         wanted = set(filter(self._remote.__contains__, paths))
         with self._changed:

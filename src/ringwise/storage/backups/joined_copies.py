@@ -33,7 +33,11 @@ _LENGTH_BYTES = 4
 
 
 def joined(copies: Iterable[bytes]) -> bytes:
-    """Returns the merge of some ordinary records of one key, or b"" if there are none. Raises PageUnreadable and OSError."""
+    """Merges copies of one key's record as replicas do, without the rules of linearizable keys. Returns b"" if there are
+    none.
+
+    Raises PageUnreadable and OSError.
+    """
     present = list(filter(None, copies))
     if IndexedCollection not in map(type, present):
         return reduce(versions.merge, dict.fromkeys(present), b"")

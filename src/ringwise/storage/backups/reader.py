@@ -81,14 +81,18 @@ OpenEngine: TypeAlias = Callable[[NodeId], AbstractContextManager[Engine]]
 
 
 class Section(NamedTuple):
-    """Describes the copy of a section that is read."""
+    """Describes one copy of a section, which is the rows of one bucket in one slot: its hash, and the nodes that have it."""
 
     hash: int
     nodes: list[NodeId]  # All these have an equal copy.
 
 
 class Unsettled(NamedTuple):
-    """Has the writes that wait among the hints of the snapshots, as rows of their keys in ascending order."""
+    """Has the writes that the snapshots keep among their hints, because they have not reached the records of their keys yet.
+
+    A late write is an ordinary write that a node has acknowledged without knowing that its key is linearizable. A pending
+    change is one that owners have accepted in Paxos, and may not have applied. Both lists are sorted by storage key.
+    """
 
     late: list[StoredRow]  # of linearizable keys (V10)
     pending: list[StoredRow]  # the changes that the next leaseholder of each group would finish (R12)
@@ -106,9 +110,11 @@ def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Itera
 def sources_of(
     backup: Backup, slots: Sequence[int], buckets: Container[bytes], avoided: Container[NodeId] = ()
 ) -> dict[NodeId, dict[bytes, Section]]:
-    """Returns, by node, the sections that have to be read from its snapshot, for some buckets in ascending slots.
+    """Chooses from which node's snapshot to read each section (the rows of one bucket in one slot). Returns the sections by
+    node.
 
-    An `avoided` snapshot is read only where no other one equals it.
+    Each distinct copy of a section is read once. An `avoided` snapshot is chosen only if no other snapshot has an equal copy.
+    The `slots` must ascend.
     """
     ranges = _ranges_of(slots)
     equal: defaultdict[tuple[bytes, int], list[NodeId]] = defaultdict(list)  # by section and hash
@@ -124,9 +130,11 @@ def sources_of(
 
 
 def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Unsettled, bytes], bytes]) -> Unsettled:
-    """Returns the writes that wait among the hints of all snapshots.
+    """Returns the writes among the snapshots' hints that still have to be merged into their keys: ordinary writes to keys
+    that have become linearizable, and the changes that owners have accepted in Paxos.
 
-    `record_of` returns the merged record of a row key, or b"". It is called only for the decisions of transactions.
+    `record_of` returns the merged record of a row key, or b"". It is called only to find out whether a transaction has
+    committed.
     """
     topology = Topology()
     topology.install(backup.document)
@@ -149,7 +157,10 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
 
 
 def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
-    """Returns the row keys of the decisions whose intents take effect (R17). Few backups have an intent."""
+    """Finds the committed transactions among those whose prepared changes (intents) are in `changes` (R17).
+
+    Returns the row keys under which their decisions to commit are kept. `record_of` returns the backup's record of a row key.
+    """
     commits = set()
     for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
         decision = record_of(intent.row_key)
@@ -164,10 +175,15 @@ def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[
 
 
 class BackupReader:
-    """Reads the snapshots, and keeps their engines open. Its methods raise StorageError, PageUnreadable and OSError."""
+    """Reads the snapshots of a backup, and merges their copies into one record for each key. It keeps their engines open.
+
+    A *run* is a short list of (storage key, record) pairs in ascending order. A *section* is the rows of one bucket in one
+    slot. The methods raise StorageError, PageUnreadable and OSError.
+    """
 
     def __init__(self, backup: Backup, open_engine: OpenEngine | None = None) -> None:
-        """Reads each snapshot of 0.5.0 or earlier whole, unless that was done before, since it has no table of contents.
+        """Sets up the reader. A snapshot of 0.5.0 or earlier has no table of contents, so it is read whole to make one,
+        unless that was done before.
 
         `open_engine` is called when a snapshot is first needed. By default, the snapshot is opened with all its files.
         """
@@ -201,12 +217,12 @@ class BackupReader:
         return damage
 
     def unsettled(self) -> Unsettled:
-        """Reads the hints of all snapshots, and returns the writes that wait among them."""
+        """Reads the hints of all snapshots, and returns the writes among them that still have to be merged into their keys."""
         hints = (hint for node in self._snapshots for slots in _divided(EVERY_SLOT) for hint in self.hints(node, slots))
         return unsettled_in(self._backup, hints, self.record_of)
 
     def hints(self, node: NodeId, slots: range) -> Iterator[Hint]:
-        """Yields the rows among the hints of one snapshot, in these slots."""
+        """Yields (node, key, record) for each hint that this node's snapshot has in these slots."""
         hashes = self._snapshots[node].sections(slots)
         sections = {each: Section(hashed, [node]) for each, hashed in hashes.items() if each.endswith(HINTS.prefix)}
         for key, record in chain.from_iterable(self._checked_runs(node, sections) if sections else ()):
@@ -226,7 +242,7 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yields the rows of `runs` one by one, as (slot, row key, record)."""
+        """Yields (slot, row key, merged record) for each key in these slots. The arguments are those of `runs`."""
         for key, record in chain.from_iterable(self.runs(unsettled, slots, buckets, avoided)):
             yield *split_storage_key(key), record
 
@@ -237,10 +253,10 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[Run]:
-        """Yields ascending runs with the merged record of each key in these ascending slots, for a `BatchMaker`.
+        """Yields the merged record of each key in these slots, as runs for a `BatchMaker`. The slots must ascend.
 
         `buckets` has the prefixes of the wanted buckets; by default, all live ones are wanted. An `avoided` snapshot is read
-        only where no other one equals it.
+        only for the sections of which no other snapshot has an equal copy.
         """
         wanted = self._live if buckets is None else buckets
         for some in _divided(slots):
@@ -252,7 +268,11 @@ class BackupReader:
                 yield self._merged_run(runs, sources)
 
     def _checked_runs(self, node: NodeId, sections: Mapping[bytes, Section]) -> Iterator[Run]:
-        """Yields the stored rows of some sections of a snapshot. If rows are missing, it raises only after the last run."""
+        """Yields the stored rows of some sections of a node's snapshot as runs, and checks them against the sections' hashes.
+
+        At damage, it notes the fault for `take_damage`, and raises BackupUnusable. Missing rows are noticed only after the
+        last run.
+        """
         snapshot = self._snapshots[node]
         slots = range(int.from_bytes(min(sections)[:2]), int.from_bytes(max(sections)[:2]) + 1)
         missing = reduce(xor, (each.hash for each in sections.values()))
@@ -270,7 +290,11 @@ class BackupReader:
             raise BackupUnusable(self._damage[node]) from error
 
     def _merged_run(self, runs: Mapping[NodeId, Run], sources: Mapping[NodeId, Mapping[bytes, Section]]) -> Run:
-        """Makes one run of those that several sources have for the same keys. Most rows are passed on as they are."""
+        """Merges the runs that several sources have for one range of keys into a single run, with one record for each key.
+
+        A source is a node's snapshot, or one of the two lists of `Unsettled`. Most rows have equal copies, and are passed on
+        as they are.
+        """
         rows = list(chain.from_iterable(runs.values()))
         records = dict(rows)
         to_merge = {key for source in (_LATE, _PENDING) for key, _ in runs.get(source, ())}
@@ -292,7 +316,10 @@ class BackupReader:
     def _merged_row(
         self, key: bytes, found: list[tuple[NodeId, bytes]], sources: Mapping[NodeId, Mapping[bytes, Section]]
     ) -> bytes:
-        """Returns the record for the stored rows under one storage key, each of which comes with its source."""
+        """Returns the merged record of one storage key, or b"" if the key is to be left out.
+
+        `found` has (source, stored row) pairs, where a source is a node's snapshot or one of the two lists of `Unsettled`.
+        """
         copies = {}
         for source, stored in found:
             if source not in (_LATE, _PENDING):
@@ -305,7 +332,12 @@ class BackupReader:
     def _merged(
         self, slot: int, row_key: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
     ) -> bytes:
-        """Merges the copies of a key with its late writes and its pending changes. Returns b"" if the key is to be left out."""
+        """Merges the nodes' copies of a key with the writes that wait for it among the hints (`late` and `changes`, see
+        `Unsettled`).
+
+        Returns b"" if the key is to be left out, as is a key of a `memory` bucket whose later value other owners may have
+        evicted (S7).
+        """
         topology = self._topology
         accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
         is_cached = is_memory_row(row_key) and not any(accepted)
@@ -331,16 +363,19 @@ def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
 
 
 def _depends_on_owners(key: bytes, stored: bytes) -> bool:
-    """Returns whether it matters which nodes have a row, even if all their copies are equal.
+    """Returns whether the merge has to know which nodes have a row, even if all their copies are equal.
 
-    That holds for a key that may have been evicted (S7), for the votes in a register (V10), and for a head, whose pages are in
-    the engine of one node.
+    That holds for a key of a `memory` bucket, which other nodes may have evicted (S7). It holds for a linearizable key of
+    release 0.4.0, whose record has Paxos votes that have to be counted (V10). And it holds for the head of a large
+    collection, whose pages have to be read from one of these nodes.
     """
     return is_memory_row(key[_PREFIX]) or needs_conversion(stored) or is_head(stored)
 
 
 def _hash_of(run: Run) -> int:
-    """Returns what stored rows add to the hashes of their sections (integrity/contents.py). Raises RecordDamaged."""
+    """Checks the stored rows, and returns the XOR of their hashes, as a snapshot's table of contents has it
+    (integrity/contents.py). Raises RecordDamaged.
+    """
     records = list(map(_record_in, run))
     row_keys = list(map(_record_in, rows_in(list(map(_key_in, run)))))
     if not (are_simple(records) and have_own_checksums(records)):
@@ -351,7 +386,9 @@ def _hash_of(run: Run) -> int:
 
 
 def _side_by_side(sources: Mapping[NodeId, Iterator[Run]]) -> Iterator[dict[NodeId, Run]]:
-    """Yields, for one range of keys after another, the rows that each source has there. It leaves out sources without any."""
+    """Reads several sorted streams of rows in step. For one range of keys after another, it yields the rows that each source
+    has in that range, and leaves out the sources that have none.
+    """
     heads: dict[NodeId, Run] = {source: [] for source in sources}
     while True:
         heads = {
@@ -376,7 +413,7 @@ def _ranges_of(slots: Sequence[int]) -> list[range]:
 
 
 def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[bytes]) -> Run:
-    """Returns those of the unsettled rows that are in these slots and buckets."""
+    """Returns the (storage key, record) pairs of those `rows` that are in these slots and buckets."""
     wanted = set(slots)
     return [
         (key, record) for key, slot, row_key, record in rows if slot in wanted and row_key[:BUCKET_BYTES] in buckets
@@ -384,8 +421,10 @@ def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[byte
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:
-    """Returns the rows of pending steps in ascending order. An intent counts only if its decision is among the `commits`
-    (R17).
+    """Decodes the changes that owners have accepted in Paxos, and returns their rows, sorted by storage key.
+
+    The prepared changes of a transaction count only if the row key of its decision is among the `commits` (R17). Changes that
+    would publish a large copy are left out, because no snapshot has the content of that copy (V11).
     """
     due = (each for each in changes if (intent := intent_in(each)) is None or intent.row_key in commits)
     return sorted(
@@ -400,9 +439,10 @@ def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[Store
 def merge_copies(
     copies: Mapping[NodeId, bytes], replicas: Replicas, present: Collection[NodeId], late: Collection[bytes] = ()
 ) -> bytes:
-    """Returns the record that has every acknowledged write in the copies of a key, and in its `late` writes (V10).
+    """Merges the nodes' copies of a key into one record that has every acknowledged write.
 
-    `replicas` has the owners of the key when the backup was made, and `present` the nodes that have a snapshot.
+    `late` has the ordinary writes that were acknowledged although the key had become linearizable (V10). `replicas` has the
+    owners of the key when the backup was made, and `present` the nodes that have a snapshot.
     """
     if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))

@@ -25,8 +25,8 @@ class Keep(NamedTuple):
 def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[SavedBackup]:
     """Returns the backups that `keep` does not keep, the oldest first.
 
-    `newest` names the backup that was just made. Backups with later names stay and do not count: they overlap with it, or a
-    clock is wrong. If that is the clock of this machine, they may be the best backups that there are.
+    `newest` names the backup that was just made. Backups with later names stay, and do not count toward `keep`. They either
+    ran at the same time, or some clock is wrong. If this machine's clock is behind, they may really be the newest backups.
     """
     earlier = sorted(each for each in backups if each.name <= newest)
 

@@ -68,9 +68,9 @@ def checked(file: SnapshotFile, pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previous: Path | None) -> None:
-    """Puts a file into a snapshot. If the snapshot `previous` has the same file, it makes a hard link, and takes no piece.
+    """Writes a file with the content `pieces` into a snapshot, and checks its digest. Raises OSError and BackupUnusable.
 
-    Raises OSError and BackupUnusable.
+    If the snapshot `previous` has the same file, it tries a hard link first, and then does not read `pieces` at all.
     """
     if not FILE_NAME.fullmatch(file.name):
         raise BackupUnusable(f"{file.name!r} is no file of a snapshot")

@@ -46,7 +46,7 @@ Owners = Sequence[Sequence[NodeId]]  # It has the owners of each slot in the new
 
 
 class Task(NamedTuple):
-    """Names the rows that are restored as one unit."""
+    """Names the rows that are restored as one unit: those of some buckets in some slots."""
 
     slots: Sequence[int]  # These ascend.
     buckets: frozenset[bytes]  # These are the prefixes of their row keys.
@@ -54,11 +54,11 @@ class Task(NamedTuple):
 
     @property
     def name(self) -> bytes:
-        """Returns the name under which the owners keep their notes."""
+        """Returns a hash that identifies the task. Owners record their finished tasks by it, so that a restore can be resumed."""
         return xxh3_64_digest(msgpack.encode((list(self.slots), sorted(self.buckets))))
 
     def members(self, owners: Owners) -> set[NodeId]:
-        """Returns the members that own any of its slots."""
+        """Returns the members that own any of the task's slots."""
         return {node for nodes in {tuple(owners[slot]) for slot in self.slots} for node in nodes}
 
 
@@ -70,7 +70,7 @@ class Batch(NamedTuple):
 
 
 class TaskRead(NamedTuple):
-    """Follows the last batch of a task."""
+    """Marks the end of a task's batches, and has the task's totals, by which the restore is verified."""
 
     records: int
     roots: Mapping[NodeId, int]  # The task adds this to the Merkle root of each owner.
@@ -91,7 +91,10 @@ def tasks_of(backup: Backup, lsm_bytes: int, btree_bytes: int) -> list[Task]:
 
 
 def share_of(tasks: Sequence[Task], number: int, count: int) -> list[Task]:
-    """Returns the tasks for one of `count` machines, which are numbered from 1. It gets neighbours, which share their files."""
+    """Returns the tasks for machine `number` of `count` machines, which are numbered from 1.
+
+    A machine gets consecutive tasks, because these read the same files.
+    """
     share: list[Task] = []
     for buckets in dict.fromkeys(each.buckets for each in tasks):
         of_engine = [each for each in tasks if each.buckets == buckets]
@@ -105,7 +108,7 @@ def _tasks(slots: Sequence[int], length: int, buckets: frozenset[bytes], size_by
 
 
 def _by_sources(backup: Backup, slots: range, buckets: frozenset[bytes]) -> list[int]:
-    """Returns the slots in the order of the sets of snapshots from which these buckets are read."""
+    """Returns the slots, sorted so that those whose rows of these buckets come from the same snapshots are next to each other."""
     sources: defaultdict[int, set[NodeId]] = defaultdict(set)
     for first in range(0, len(slots), SLOTS_AT_ONCE):
         for node, sections in sources_of(backup, slots[first : first + SLOTS_AT_ONCE], buckets).items():
@@ -115,7 +118,10 @@ def _by_sources(backup: Backup, slots: range, buckets: frozenset[bytes]) -> list
 
 
 def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead]:
-    """Yields the batches for the merged rows of a task, and then their sums. Raises PageUnreadable, and what the runs raise."""
+    """Encodes the rows of a task as batches for their new owners, and yields these, followed by a `TaskRead` with the totals.
+
+    `runs` has the merged rows as short sorted lists. Raises PageUnreadable, and whatever reading `runs` raises.
+    """
     maker = BatchMaker(map(with_indexes, runs))
     records = 0
     roots: defaultdict[NodeId, int] = defaultdict(int)
@@ -127,9 +133,10 @@ def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead
 
 
 def with_indexes(run: Run) -> Run:
-    """Returns the run with its large collections in the form in which a node keeps them.
+    """Returns these (storage key, record) pairs with each large collection in the indexed form in which a node keeps it.
 
-    Releases up to 0.4.0 stored them whole, and a sorted set that was merged may lack the index of its scores.
+    Releases up to 0.4.0 stored such a collection as one plain record, and a sorted set that was merged may lack the index of
+    its scores.
     """
     if are_simple([record for _, record in run]):
         return run
@@ -145,7 +152,10 @@ def with_indexes(run: Run) -> Run:
 
 
 def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -> Iterator[Batch]:
-    """Yields each owner's part of a batch, and adds its rows to `roots`. Owners of the same slots share one part."""
+    """Splits a batch by the owners of its slots, and yields the encoded parts. Owners of the same slots share one part.
+
+    It also XORs the hashes of each owner's rows into that owner's entry of `roots`.
+    """
     sums = [0, *accumulate(_terms_of(batch), xor)]
     spans = _spans_of(batch)
     slots_by_owner: defaultdict[NodeId, list[int]] = defaultdict(list)
@@ -172,7 +182,9 @@ def _terms_of(batch: RowBatch) -> list[int]:
 
 
 def _spans_of(batch: RowBatch) -> dict[int, slice]:
-    """Returns the positions of the rows of each slot that has rows or pages in the batch, in the order of the slots."""
+    """Returns, by slot in ascending order, the slice of the batch's rows that are in that slot. A slot that has only pages of
+    collections in the batch gets an empty slice.
+    """
     spans = {int.from_bytes(each.key[:2]): slice(0, 0) for each in batch.pages}
     first = 0
     while first < len(batch.keys):

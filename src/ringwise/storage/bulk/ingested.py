@@ -57,7 +57,7 @@ class IngestedRows:
         return self.size_bytes > 0
 
     def runs(self) -> Iterator[Run]:
-        """Yields all rows in ascending order, in short runs."""
+        """Yields all rows as short lists of (storage key, value), in ascending order."""
         columns = [*self.page_rows, *(each for of_slot in self.records.values() for each in of_slot)]
         heap = [(each.keys[0], number, 0) for number, each in enumerate(columns)]
         heapify(heap)
@@ -152,7 +152,10 @@ class IngestedLayers:
         return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
 
     def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
-        """Returns whether a wanted slot in start <= position < end has unflushed ingested rows. An empty `wanted` means all."""
+        """Returns whether any slot that overlaps the scan positions start <= position < end has unflushed ingested rows.
+
+        Only the slots whose byte in `wanted` is 1 count; b"" means all slots.
+        """
         if not self.slots or start >= end:
             return False
         slots = self.slots.intersection(range(*slots_of_range(start, end)))

@@ -54,7 +54,9 @@ class StorePort(NamedTuple):
 
 
 class _Unfinished(NamedTuple):
-    """Stands for a collection of which some pages have come. While its snapshot exists, nothing deletes them."""
+    """Stands for a large collection of which only some pages have arrived. These pages are not deleted while `snapshot`
+    exists.
+    """
 
     snapshot: StoredSnapshot
     fork: Fork
@@ -84,6 +86,9 @@ class _Prepared:
 class Ingestion:
     """Stores the batches of rows from one sender, bypassing the log and the memtable. core/local/interface.py has the
     contract.
+
+    It stores only the rows whose keys the store lacks. Rows that differ from the store's own are collected in `others`, and
+    go back to the caller, who merges them as any incoming record. A *group* is the rows of one bucket in one slot.
     """
 
     def __init__(self, engine: Engine, layers: IngestedLayers, summaries: Summaries, store: StorePort) -> None:
@@ -118,7 +123,10 @@ class Ingestion:
         return Ingested(rows_count, size_bytes, prepared.stamps, prepared.others)
 
     def _add_group(self, checked: _CheckedGroup, others: dict[bytes, bytes]) -> Group:
-        """Stores the new rows of which memory knows nothing, and returns them. Rows that differ from memory go to `others`."""
+        """Stores the group's rows whose keys are neither in the engine nor known in memory, and returns these rows.
+
+        A row goes to `others` if the memtable or the cache has another state of its key.
+        """
         new, (summary, lifetimes, stamp), equal = checked
         self._set_aside(equal, others)
         if positions := self._set_aside(new, others):
@@ -133,8 +141,9 @@ class Ingestion:
         return new
 
     def _set_aside(self, group: Group, others: dict[bytes, bytes]) -> list[int]:
-        """Returns the indexes of the group's rows of which memory knows anything. Those that differ from memory go to
-        `others`.
+        """Returns the indexes of the group's rows whose keys the store knows in memory, even as absent or damaged.
+
+        It also adds these rows to `others`, unless memory has the same record.
         """
         in_memory = self._store.in_memory(group.slot, group.row_keys) if group.keys else {}
         positions = [at for at, row_key in enumerate(group.row_keys) if row_key in in_memory] if in_memory else []
@@ -161,7 +170,10 @@ class Ingestion:
         return taken
 
     def _toggle_term(self, row_key: bytes, state: bytes) -> None:
-        """XORs a collection's hash into the `staged_roots` of its slot. A second call takes it out again."""
+        """XORs a received collection's hash into its slot's entry of `staged_roots`. A second call takes it out again.
+
+        `staged_roots` has the Merkle hashes of the collections that have arrived, but that the caller has not taken yet.
+        """
         slot = slot_of_row(row_key)
         if root := self.staged_roots.pop(slot, 0) ^ term(row_key, state[CHECKSUM]):
             self.staged_roots[slot] = root
@@ -226,10 +238,10 @@ def _rows_of_pages(collection: _Unfinished, pages: Pages) -> tuple[IngestedPages
 def _without_logged(
     reader: PageReader, group: Group, collections: dict[bytes, _Unfinished], prepared: _Prepared
 ) -> Group:
-    """Returns the group's rows that may be stored without the commit log.
+    """Returns those rows of a group (one bucket in one slot) that may be stored without the commit log.
 
-    The heads of collections whose pages have come go to `prepared.collections`. The remaining rows go to `prepared.others`,
-    and a damaged one only as its checksum.
+    The heads of large collections whose pages have arrived go to `prepared.collections`. All other rows go to
+    `prepared.others`, for the caller to merge. Of a damaged row, only the checksum goes there.
     """
     is_cache = is_memory_row(group.prefix)
     if not is_cache and are_simple(group.records) and have_own_checksums(group.records):
@@ -277,9 +289,11 @@ def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] 
 
 
 def _compared(group: Group, own: dict[bytes, bytes] | None, others: dict[bytes, bytes]) -> _CheckedGroup:
-    """Divides the group into the rows that the engine lacks and those that it has already, and sums up the new rows.
+    """Divides a group of received rows into those whose keys the engine lacks, and those that the engine has with equal
+    records.
 
-    `own` has the engine's records. Rows that differ from these go to `others`, and all rows do if `own` is None.
+    It also computes the Merkle hashes and counts of the new rows. `own` has the engine's records. Rows that differ from these
+    go to `others`, for the caller to merge, and all rows do if `own` is None.
     """
     if own is not None and (not own or own.keys().isdisjoint(group.keys)):
         return _CheckedGroup(group, sum_up(group), group.at(()))

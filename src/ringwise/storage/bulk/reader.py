@@ -28,10 +28,10 @@ def stored_runs(engine: Engine, wanted: WantedRows, start: bytes = b"") -> Itera
 
 
 def read_engine(engine: Engine, prefixes: Collection[bytes], slots: Sequence[int], start: bytes = b"") -> Iterator[Run]:
-    """Yields the engine's records of some buckets and slots in short ascending runs, from the storage key `start` on.
+    """Yields the engine's records of some buckets and slots as short sorted lists of (storage key, record), from `start` on.
 
-    The head of a large collection is decoded, which keeps its pages from being deleted. An unreadable record becomes a
-    checksum that fits nothing. Raises ReadFailed.
+    The head of a large collection is decoded, which keeps the collection's pages from being deleted. An unreadable record is
+    replaced by UNKNOWN, a checksum that no record has. Raises ReadFailed.
     """
     pages = engine.pages
     for run in stored_runs(engine, WantedRows(prefixes, slots), start):

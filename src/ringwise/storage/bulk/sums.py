@@ -85,10 +85,12 @@ def check_keys(keys: Sequence[bytes]) -> None:
 
 
 def may_pass_the_log(record: bytes) -> bool:
-    """Returns whether an intact record may be stored without the log.
+    """Returns whether an intact record may be stored without being written to the commit log. Only whole, ordinary records
+    may.
 
-    The log has only the changes of an indexed collection, so it needs their base, too. And it needs the votes that are in a
-    register (R7).
+    A large collection or a paged string may not: its later writes are logged only as changes, so a replay needs the state to
+    which they apply. Neither may a record with Paxos votes, which a crash must not lose (R7), nor a delta or another part of
+    a record.
     """
     if not is_ordinary_state(record) or may_be_large_collection(record):
         return False

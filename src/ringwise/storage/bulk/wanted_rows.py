@@ -41,11 +41,11 @@ class WantedRows:
         self.end = (slots[-1] + 1).to_bytes(2) if self._slots else b""  # All these rows have smaller storage keys.
 
     def read_run(self, keys: KeyIterator, start: bytes) -> tuple[Run, bytes]:
-        """Returns the next short run of selected (storage key, record) pairs from `start` on, and the key at which to
-        continue.
+        """Returns a short sorted list of the next selected (storage key, record) pairs from `start` on, and the key at which
+        to continue.
 
-        The iterator must end at `end`. A run never ends between keys with the same hash, because the B-tree keeps such keys
-        in no order if they are long.
+        The iterator `keys` must stop at `self.end`. The list never ends between keys with the same hash, because the B-tree
+        keeps such keys in no order if they are long.
         """
         run: Run = []
         size = 0
@@ -61,7 +61,11 @@ class WantedRows:
         return run[bisect_left(run, (start, b"")) :], min(following, self.end)
 
     def _read_groups(self, keys: KeyIterator, run: Run, size: int) -> tuple[bytes, int]:
-        """Adds rows to the run, until it is full or unwanted rows follow. Returns the next wanted key, and the run's size."""
+        """Appends (storage key, record) pairs from the iterator to the list `run`, until the list is full or unwanted rows
+        follow.
+
+        Returns the storage key at which to continue, and `size` plus the bytes of the appended records.
+        """
         while keys.valid():
             stored = keys.key()
             group = self._first_group(stored)

@@ -177,16 +177,17 @@ class BtreeEngine:
         """Returns how much free disk space to keep, so that the file can be copied without its free pages.
 
         That is the used part of the file, but at most `limit_bytes` less the unused part. Deletions do not shrink the file,
-        so they make room by lowering this number.
+        but they lower this reserve, and in that way give a full disk room for writes again.
         """
         unused_bytes = self.unused_bytes
         return max(0, min(self.file_bytes - unused_bytes, limit_bytes - unused_bytes))
 
     @property
     def unused_bytes(self) -> int:
-        """Returns the room in the file: free pages, and the gaps that deletions have left in the leaves.
+        """Returns an estimate of the unused bytes in the file: free pages, and the gaps that deletions have left in the
+        leaves.
 
-        The gaps are estimated from the entries that the leaves have held before.
+        The gaps are estimated by comparing the present number of entries with the number that the leaves held at their peak.
         """
         pages = self._db.stat()
         (peak_leaves, peak_entries) = self._peak
@@ -461,10 +462,10 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
 
 
 def _open(path: Path, read_only: bool) -> lmdb.Environment:
-    """Opens the LMDB with a memory map that is larger than the disk, which takes addresses but no memory.
+    """Opens the LMDB with a memory map that is larger than the disk, which takes address space but no memory.
 
-    A process may have too few addresses for that: under `ulimit -v`, or on a kernel with 39 bits. Then the file gets a
-    quarter of them, or else room to double.
+    A process may have too little address space for that: under `ulimit -v`, or on a kernel with 39-bit addresses. The map
+    then takes a quarter of the largest possible map, or more if the file needs that to double in size.
     """
     wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
     file = path / DATA_FILE

@@ -97,9 +97,9 @@ class Compactions:
     def divide_wide_tables(self) -> None:
         """Splits the SSTables that overlap so much of the next level that their compaction could fill the disk.
 
-        An earlier release makes such files, and so does a flush if a compaction outruns its `keep_in_level_0`. The deletion
-        of an absent key in the file's range causes a compaction into the file's own level. That compaction ends each new file
-        before it overlaps too much.
+        Such files come from an earlier release, or from a flush whose `keep_in_level_0` a compaction has undone. To split
+        one, the method deletes an absent key in the file's range, and compacts that key down into the file's level. RocksDB
+        then rewrites the file, and ends each new file before it overlaps too much.
         """
         free = free_bytes(self._path)
         top_bytes = self._top_bytes()
@@ -108,11 +108,12 @@ class Compactions:
                 self._db.compact_range(key, key, self._manual)
 
     def keep_in_level_0(self, first: bytes, last: bytes) -> None:
-        """Makes a new SSTable with the keys first..last stay in level 0, if it would otherwise land directly on a large
-        level.
+        """Makes a new SSTable with the keys first..last stay in level 0, if RocksDB would otherwise put it directly above a
+        large level.
 
-        Its compaction would rewrite all of that level at once. RocksDB puts a file above the highest level that has a key in
-        its range, so the method deletes an absent key in that range.
+        From there, the file's compaction would rewrite all of the large level at once. RocksDB puts a file above the highest
+        level that has a key in the file's range. So the method deletes an absent key in that range, which puts a tombstone at
+        the top.
         """
         if self._levels().bytes_below(first, last) > self._sizes.compaction_bytes:
             self._delete_absent_key(first)

@@ -249,10 +249,11 @@ class Engines:
             engine.close()
 
     def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
-        """Commits a flush to both engines: writes the journal, has RocksDB take in `tables`, and then writes the B-tree.
+        """Commits a flush to both engines. It saves the B-tree's rows in a journal file, has RocksDB take in `tables`, and
+        then writes the B-tree. After a crash between the last two steps, a start reads the journal.
 
-        `runs` are the rows for the B-tree. Without such rows and without an older journal, only RocksDB is written. Raises
-        FlushFailed.
+        `runs` has the rows for the B-tree, in short lists. Without such rows and without an older journal, only RocksDB is
+        written. Raises FlushFailed.
         """
         if not runs and not self._has_journal:
             tables.finish(position, stamp)

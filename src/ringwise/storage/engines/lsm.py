@@ -412,10 +412,10 @@ class LsmEngine:
             self._db.close()
 
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
-        """Reads a finished SSTable into the page cache, and also the blocks by which `ingest` finds its level.
+        """Reads a finished SSTable into the page cache, and also the blocks that `ingest` reads to choose the file's level.
 
-        RocksDB's writer drops its file from that cache, although the file has the newest records. The next compaction would
-        read it anyway.
+        RocksDB's writer drops a new file from the page cache, although the file has the newest records, which clients are
+        likely to read. The read costs little, because the next compaction needs the file anyway.
         """
         read_whole(str(file))
         with self._lock:
@@ -684,11 +684,12 @@ class LsmWriter:
                 del writer[key]
 
     def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
-        """Returns whether `records` begin the summaries, and should go into a new file. It also notes the slots of other
-        records.
+        """Returns whether a new SSTable should begin with `records`, because they are the flush's first rows of the summaries
+        (Merkle trees, counts and expiry index), which sort behind all records.
 
-        That is so if the flush has had many records of few slots, as when slots move (T4). Without the summaries, their file
-        overlaps few others, and RocksDB puts it into a deep level at once.
+        A new file begins only if the flush has had many records of few slots, as when slots move (T4). The file of these
+        records then overlaps few others, and RocksDB puts it into a deep level at once. To tell that, each call with ordinary
+        records notes their slots.
         """
         if not records or records[0][0] < SUMMARY_KEYS:
             self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]

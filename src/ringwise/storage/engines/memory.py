@@ -192,9 +192,11 @@ class MemoryEngine:
                 bucket.put(slot, row_key, record)
 
     def as_logged(self, chunk: bytes) -> bytes:
-        """Returns the chunk for the commit log, in which each write to a bucket whose log is off has become an eviction.
+        """Returns a chunk of writes as the commit log is to store it: each write to a `memory` bucket whose logging is off is
+        replaced by a removal of its key.
 
-        So a crash loses the key, and brings no old value back. Linearizable keys are still logged with their records.
+        So a crash loses such a key, rather than bringing an old value back. Linearizable keys are still logged with their
+        records.
         """
         if not any(prefix in chunk for prefix in self.unlogged):
             return chunk

@@ -42,7 +42,10 @@ class _Listed(NamedTuple):
 
 
 def check_manifest(file: Path) -> None:
-    """Raises EngineDamaged if a record has a type of recycled logs. One flipped bit does that, and RocksDB would hang."""
+    """Raises EngineDamaged if a record of RocksDB's manifest has one of the types that are meant for recycled log files.
+
+    One flipped bit can give a record such a type, and RocksDB would then hang while it opens the database.
+    """
     with file.open("rb") as stream:
         while block := stream.read(BLOCK_BYTES):
             at = 0

@@ -35,6 +35,10 @@ _fields = Struct(">4sIQQ")
 
 
 class Entry(NamedTuple):
+    """A valid entry of the commit log. It is *shifted* if bytes before it in its file were removed or inserted, so that its
+    log position does not fit its offset.
+    """
+
     offset: int  # in its segment
     position: int
     synced: int
@@ -42,7 +46,7 @@ class Entry(NamedTuple):
 
     @property
     def segment_start(self) -> int:
-        """Returns the position at which its segment begins, unless the entry is shifted."""
+        """Returns the log position at which the entry's segment file begins. The result is wrong for a shifted entry."""
         return self.position - self.offset
 
     @property
@@ -82,9 +86,10 @@ def header(payload: bytes, position: int, synced: int) -> bytes:
 
 
 def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
-    """Yields the valid entries of a segment in order, also shifted ones. Raises UnknownFormat.
+    """Yields the valid entries of one segment file in order, even those whose log position does not fit their offset.
 
-    Bytes between or behind them are skipped. `position` is the one that the first entry is expected to have, if it is torn.
+    Invalid bytes between or behind the entries are skipped. `position` is the log position at which the segment should begin,
+    which helps to recognize a first entry that a power cut has torn. Raises UnknownFormat.
     """
     # If the entry is valid with our magic bytes, a bit of them has flipped.
     if data.startswith(MAGIC[:3]) and MAGIC[3:] < data[3:4] <= b"9" and not _entry_at(MAGIC + data[4:], 0):

@@ -106,10 +106,10 @@ class Replay:
         self.size_bytes += len(chunk)
 
     def summarized(self) -> dict[bytes, bytes]:
-        """Returns, by row key, the records that the stored summaries count where reads of the engine would give other
-        records.
+        """Returns, by row key, the records on which the stored summaries (Merkle trees and counts) are based, for those rows
+        where a read of the engine may give something else.
 
-        These are the rows of an unfinished flush, and b"" for each replayed row of a dropped slot.
+        These are the rows of a flush that a crash has left unfinished, and b"" for each replayed row of a dropped slot.
         """
         is_dropped = self._is_dropped
         if is_dropped is None:
@@ -189,8 +189,8 @@ class Replay:
     def _read_now(self, slot: int, row_key: bytes) -> bytes | None:
         """Returns the engine's record to which a delta in the log belongs: b"" if it is absent, and None if it is damaged.
 
-        A damaged record loses its delta, too. Alone, the delta would look like everything that this node has seen of the key.
-        The damaged record is later fetched from so many other owners that nothing is missing (S4).
+        The delta of a damaged record is discarded, because by itself it would pass for all that this node has seen of the
+        key. The record is later fetched from enough other owners to miss no write (S4).
 
         Raises ReadFailed if the disk does not answer. The node must not start then: the disk may answer later, and the record
         would lack the delta.

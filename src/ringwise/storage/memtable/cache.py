@@ -23,7 +23,11 @@ DROPPED_AT_ONCE = 512  # entries that are looked at: under a millisecond
 
 
 class RecordCache:
-    """An LRU cache that maps row keys to records. The record b"" stands for a row that is known to be absent."""
+    """An LRU cache that maps row keys to records. The record b"" stands for a row that is known to be absent.
+
+    The record of a *pinned* key stays in memory even when the LRU evicts it. The `on_evicted` callback tells the store that a
+    miss in memory no longer proves a key absent, in the slot and bucket of the given row key.
+    """
 
     def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
         """Makes an empty cache. `on_evicted` is called with the row key of each evicted record, but not for absent rows."""
@@ -82,8 +86,8 @@ class RecordCache:
     def add_until_trim(self, slot: int, row_key: bytes, record: bytes) -> bool:
         """Adds a new entry without evicting any, even if the cache exceeds its limit until the next `trim`.
 
-        Callers rely on the records that they have just found. Returns False, and adds nothing, if the excess is already more
-        than EXCESS_BYTES_MAX.
+        An eviction could remove a record that a running operation has just found, and expects to find again. Returns False,
+        and adds nothing, if the excess is already more than EXCESS_BYTES_MAX.
         """
         if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
@@ -136,10 +140,10 @@ class RecordCache:
                 self._evict(shard)
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Updates the cache after a flush of records that no client has asked for, without adding new keys.
+        """Updates the cache after a flush of one slot's records that no client has asked for, without adding new keys.
 
-        The records only replace entries that are cached or pinned. `on_evicted` is called for one key of each bucket among
-        them.
+        The records only replace entries that are cached or pinned. The others are only on disk from now on, so `on_evicted`
+        is called with one row key of each bucket among the records.
         """
         shard = self._shards[slot % self.shard_count]
         pinned = self.pinned

@@ -121,8 +121,9 @@ class ColdReads:
         """Reads a record from the engine on the event loop, if that is quick. Returns None if a worker has to `load` the
         record.
 
-        With `keep`, the record also goes into the cache. If the stored record is the head of a collection with the checksum
-        of `known`, the result may be only that checksum.
+        With `keep`, the record also goes into the cache. `known` is a record or a checksum that the caller has already. If
+        the stored record is a large collection with that checksum, the result may be only the checksum, which saves decoding
+        it.
         """
         # hot path
         if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first

@@ -56,9 +56,10 @@ class DroppedRows:
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
-        """Returns the row that stores this state, for the flush that begins now.
+        """Returns the (key, value) pairs with which the flush that begins now stores which rows are hidden, and how much of
+        their disk space is not freed yet.
 
-        If there is nothing to store any more, the list has the deletion of the earlier row, or is empty.
+        That is one row. If nothing is left to store, it is the deletion of the earlier row, or no row at all.
         """
         was_stored = self._is_stored
         self._is_stored = bool(self.slots or self.unreclaimed_bytes)

@@ -59,7 +59,12 @@ _UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no
 
 
 class Records:
-    """The base class of `Store` that finds, sets and lists records."""
+    """The base class of `Store` that finds, sets and lists records.
+
+    A row key is a client's key behind the prefix of its bucket. A listing, or *walk*, goes by scan *position*, which consists
+    of a key's slot and hash. Its `wanted` has a byte for each slot, which is 1 if the slot is to be listed; b"" means all
+    slots. The *summaries* are the Merkle tree, the counts and the expiry index.
+    """
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
@@ -129,7 +134,8 @@ class Records:
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
         """Returns the row's record, b"" if the row is surely absent, or None if the record has to be loaded with `load`.
 
-        If `known` begins with the record's checksum, the result may be only that checksum.
+        `known` is a record or a checksum that the caller has already. If the row's record has that checksum, the result may
+        be only the checksum.
         """
         # hot path
         if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
@@ -206,10 +212,11 @@ class Records:
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Puts each record whose base is the checksum of the row's present record, or whose row has no record.
+        """Puts incoming records into the memtable where they need no merge. Returns the indexes of the other records, which
+        the caller has to merge.
 
-        A delta that was made from the present state is applied. Returns the indexes of the other records, which the caller
-        has to merge.
+        Each base is the checksum of the state from which its record was made. A record is put if its base matches the row's
+        present record, or if the row has no record. A delta that was made from the present state is applied.
         """
         # hot path: `find` and `put` for a frame, in one loop.
         tables = self.tables
@@ -244,9 +251,10 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """Appends writes to the journal of the summaries, except those of rows that the summaries have put aside.
+        """Appends writes to the journal from which the summaries are updated later.
 
-        So a state that the summaries need not see is freed at once, while the processor's cache still has it.
+        It skips the rows in `Summaries.aside`, whose writes will be counted together as one change. So the intermediate
+        states of a row that is written often are freed at once, instead of waiting in the journal.
         """
         # hot path
         if self._aside:
@@ -326,7 +334,9 @@ class Records:
         return self._summaries.mended
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], dict[int, int]]:
-        """Returns two mappings by slot for a bucket: its packed counts, and how many of the counted keys are noted as expired."""
+        """Returns two mappings by slot for a bucket: its counts of records, keys and bytes, packed into one number
+        (counts.py), and how many of the counted keys are known to have expired.
+        """
         summary = self._summaries.buckets.get(bucket)
         return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
 
@@ -566,7 +576,8 @@ class Records:
     def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
         """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has none.
 
-        If the replaced record is unknown, and `base` does not say that it was absent, the slot's summary has to be rebuilt.
+        If the replaced record may be on disk only, the summaries cannot subtract it, so the slot's summary is marked for a
+        rebuild. That is not needed for hints, or if `base` is b"", which says that the row was absent.
         """
         record = self._find_older(slot, row_key)
         if record is None and base != b"" and not row_key.startswith(HINTS.prefix):  # hints are removed unread

@@ -53,7 +53,11 @@ class _Request:
 
 
 class SlotDrops:
-    """Drops whole slots from one store without reading their rows. Only one drop runs at a time."""
+    """Drops whole slots from one store without reading their rows. Only one drop runs at a time.
+
+    A drop first *hides* the rows, so that they count as absent, and then *purges* them from the cache and the engine. A
+    *checkpoint* is a flush after which a job such as a backup reads the engine.
+    """
 
     def __init__(
         self,
@@ -187,7 +191,11 @@ class SlotDrops:
     # -- private
 
     def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
-        """Notes the size of each slot in the request, one slot in a step. It stops at BTREE_BYTES_MAX of rows in the B-tree."""
+        """Stores the size in bytes of each of the slots in `request.sizes`, and yields after each slot.
+
+        Once these slots have BTREE_BYTES_MAX of rows in the B-tree, it stops, and the remaining slots are left out of this
+        drop.
+        """
         btree_bytes = 0
         for slot in slots:
             request.sizes[slot] = 0
@@ -248,7 +256,9 @@ class SlotDrops:
         )
 
     def _forget_notes(self) -> Iterator[None]:
-        """Removes the hidden rows from the notes that tombstone collection keeps in memory, in short steps."""
+        """Makes the store forget what it remembers in memory of the deleted and expired records among the hidden rows. It
+        yields after each short step.
+        """
         remains = self._summaries.remains
         has = self._dropped.has
         row_keys = list(remains.by_row)

@@ -34,9 +34,10 @@ class Staging(NamedTuple):
 
 
 class PageFlush:
-    """Turns the large collections of one flush into heads and pages, and deletes the pages that nobody needs any more.
+    """Turns the large collections of one flush into rows, and deletes the pages that nobody needs any more.
 
-    A flush that is tried again writes the same rows.
+    A large collection is stored as trees of *pages*, each of which is a row, and a *head*, which is the row of its key and
+    leads to the pages. A flush that is tried again writes the same rows.
     """
 
     def __init__(

@@ -44,12 +44,16 @@ class FreedPages:
 
 
 class FreeList:
-    """Lists the stored pages that no stored head names. A flush deletes them once no state in memory can read them."""
+    """Lists the stored pages of large collections to which no stored head (a collection's root row) leads any more, or yet.
+
+    A flush deletes these pages once no version of the collection in memory can read them.
+    """
 
     def __init__(self, engine: Engine, replayed: Fork, now_ms: float) -> None:
         """Loads the list from the engine.
 
-        The loaded pages are kept while `replayed` lives, because the heads in the replayed log may need any of them.
+        The collections that a start replays from the log may need any of the listed pages. These collections refer to the
+        object `replayed`, so the loaded pages are kept until Python frees that object, or KEPT_MS_MAX has passed.
         """
         try:
             rows = engine.summaries(KEY, KEY + b"\0", 1)

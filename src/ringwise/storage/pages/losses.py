@@ -90,7 +90,10 @@ class LostCollections:
 
 
 def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:
-    """Yields the snapshot, and those that later flushes have made from it. With `page`, it stops when a flush has freed it."""
+    """Yields a stored state of a collection, and then the states that later flushes have made from it, oldest first.
+
+    If `page` is given, it stops before the first state that no longer has this page.
+    """
     yield snapshot
     while (flushed := snapshot.flushed) is not None and (page is None or page not in flushed.freed):
         yield (snapshot := flushed.snapshot)

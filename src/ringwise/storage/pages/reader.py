@@ -202,7 +202,11 @@ class StoredSnapshot(Snapshot):
 
 
 class PageReader:
-    """Decodes the heads of one engine's large collections, and reads and caches their pages. Any thread may use it."""
+    """Decodes the heads of one engine's large collections, and reads and caches their pages. Any thread may use it.
+
+    A large collection is stored as trees of *pages*, each of which is a row, and a *head*, which is the row of its key and
+    leads to the pages. A *snapshot* here is one stored state of a collection.
+    """
 
     def __init__(self, engine: StoredRows) -> None:
         self.cache = PageCache()

@@ -94,8 +94,9 @@ class _PageWriter:
     def _write(self, trees: Sequence[Tree], unique: bytes, token: object = None) -> tuple[Generation, list[Page]]:
         """Numbers the new pages of the trees, and adds them to `pages`. Returns the generation and the roots to store.
 
-        `unique` goes into the name of a new generation. If a `token` is given, each written page in memory notes it, together
-        with the page's new reference.
+        A generation is the name under which a collection's pages are stored, with counts of its flushes and pages. If the
+        collection needs a new name, `unique` is hashed into it. If a `token` is given, each written page in memory is tagged
+        with it and with the page's new reference, so that later states can tell that the page is stored.
         """
         own = self._own
         stored = self._stored
@@ -179,8 +180,9 @@ class CollectionWriter(_PageWriter):
     def free_pages(self, was_lost: bool) -> None:
         """Puts the stored pages that the new state lacks on the free list, and takes off those that the new state uses.
 
-        If the old record `was_lost` and shares no page with the new one, this flush deletes its pages at once. Each check and
-        backup fails while the disk has a damaged page.
+        If the old record `was_lost` to a damaged page, and shares no page with the new one, this flush deletes the old pages
+        at once. They must not wait on the free list, because `ringwise check` and backups fail as long as the damaged page is
+        on the disk.
         """
         stored = self._stored
         free_list = self._free_list
@@ -232,10 +234,11 @@ class CollectionWriter(_PageWriter):
         return heads.encode_head(self.record, self._trees, generation)
 
     def _take_below(self, page: Page, free: PageSet) -> None:
-        """Sorts the stored pages below `page` into `_taken`, if they are in `free`, and `_kept` otherwise.
+        """Adds each stored page below `page` to `_taken` if it is in `free`, the pages of the free list, and otherwise to
+        `_kept`.
 
-        It serves a state that does not descend from the stored head. A page that is not free belongs to the stored tree, and
-        so do all pages below it.
+        This is needed if the new state was not made from the stored one, and so may use pages of the free list. A page that
+        is not free belongs to the stored tree, and so do all pages below it, which are therefore not visited.
         """
         if isinstance(page, Leaf):
             return

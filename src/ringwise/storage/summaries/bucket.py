@@ -72,7 +72,7 @@ class BucketSummary(BucketTree):
         return bool(self.changed or self._stale)
 
     def stored_slots(self) -> Iterator[int]:
-        """Returns the slots in which memory or the engine may have records, some of them twice."""
+        """Returns the slots in which the bucket may have records, in memory or in the engine. A slot may come twice."""
         return chain(self.entries, self._frozen.slots if self._frozen else ())
 
     def _append_entry(self) -> int:

@@ -45,14 +45,17 @@ class _Result(NamedTuple):
 
 
 class ReplayedRows:
-    """Updates the stored summaries for the rows that a start has replayed from the log, while the node already serves."""
+    """Updates the stored summaries (Merkle trees, counts and expiry index) for the rows that a start has replayed from the
+    log, while the node already serves.
+    """
 
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, replayed: Tables, unfinished: Mapping[bytes, bytes]
     ) -> None:
-        """Queues the `replayed` rows, and marks their slots as not ready.
+        """Queues the `replayed` rows, and marks the summaries of their slots as not ready.
 
-        `unfinished` has, by row key, the records that the summaries count although the engine may lack them (S6).
+        `unfinished` has, by row key, the records on which the stored summaries are based although the engine may not return
+        them, as after a crash in the middle of a flush (S6).
         """
         self._summaries = summaries
         self._engine = engine

@@ -58,7 +58,11 @@ class Verdict(Struct, gc=False):
 
 
 class DueRecords:
-    """Finds the records that are due for tombstone collection, by the expiry index."""
+    """Finds the records that are due for tombstone collection, by the expiry index.
+
+    A record is *dead* if its key is deleted or expired. While a member is away, dead records cannot be collected, so their
+    entries are *parked* in a second index.
+    """
 
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek, flushes: Callable[[], int]
@@ -106,10 +110,10 @@ class DueRecords:
     def _judge_all(
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
-        """Reads the records of the rows, from memory or in a worker, and calls `then` with the verdicts on them.
+        """Reads the records of the rows, from memory or in a worker, and calls `then` with a `Verdict` on each record.
 
-        The summaries must be up to date with these rows. It also remembers the remains of dead records, which saves later
-        reads.
+        The summaries must be up to date with these rows. It also caches a short form of each dead record, so that the later
+        stages of tombstone collection need not read it again.
         """
         slots = list(map(slot_of_row, row_keys))
         known = self._summaries.remains
@@ -192,10 +196,11 @@ class DueRecords:
         return verdict
 
     def _note_expired(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
-        """Updates the notes of expired keys from the verdicts, for the records that have not changed since they were read.
+        """Updates `ExpiredKeys`, which lets the counts leave out expired keys, from the verdicts on the records that have not
+        changed since they were read.
 
-        `is_flushed` says that a flush has ended meanwhile, which may hide a change. Returns (row key, 0) for each expired key
-        that has to be checked again for that reason.
+        `is_flushed` says that a flush has ended since the read, so that a record that is not in memory may have changed
+        unseen. Returns (row key, 0) for each expired key that has to be checked again for that reason.
         """
         summaries = self._summaries
         if not summaries.expired.count:

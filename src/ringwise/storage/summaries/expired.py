@@ -128,7 +128,10 @@ class ExpiredKeys:
         self._changed.add(key[len(KEYS) :])
 
     def freeze(self) -> Callable[[], Iterator[Pairs]]:
-        """Takes the rows that have changed since the last flush. Returns a function that yields them in short, ascending runs."""
+        """Takes the groups of notes that have changed since the last flush, for the flush that begins now.
+
+        Returns a function that yields their rows for the engine, as short lists of (key, value) in ascending order.
+        """
         rows = [(key, b"") for key in self._unsized]
         self._unsized = []
         rows += [(KEYS + name, self._groups[name]) for name in sorted(self._changed)]

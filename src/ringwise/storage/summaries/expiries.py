@@ -60,10 +60,11 @@ class Expiries:
         self._buckets = buckets
 
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
-        """Makes sure that a written key of a watched bucket is checked when it or one of its fields expires.
+        """Makes sure that a key that was just written is checked when it or one of its fields expires, if its bucket has key
+        events.
 
-        `life` is the new record's lifetime, and `due_before_ms` the due time of the record before. If an entry of the expiry
-        index from that earlier record serves, none is added.
+        `life` is the new record's lifetime. `due_before_ms` is the time for which the replaced record was in the expiry
+        index. If that entry is still ahead, and comes no later than the key's expiry, the key needs no new entry.
         """
         if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return

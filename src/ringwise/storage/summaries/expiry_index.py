@@ -78,7 +78,12 @@ class FrozenExpiryIndex:
 
 
 class KeyExpiryIndex:
-    """Indexes row keys by the second in which tombstone collection has to check them. Entries are in memory and in the engine."""
+    """Indexes row keys by the second in which tombstone collection has to check them. Entries are in memory and in the
+    engine.
+
+    While a member is away, the entries of deleted and expired records are *parked* in a second such index, which is read only
+    when all members are back.
+    """
 
     def __init__(self, engine: Engine, worker: Worker, kind: bytes = DUE) -> None:
         self._kind = kind
@@ -108,18 +113,18 @@ class KeyExpiryIndex:
         entries[row_key] = None
 
     def park(self, row_key: bytes, dead_ms: int) -> None:
-        """Adds an entry for a dead record, which is due at once.
+        """Adds an entry that is due at once, for a record that is deleted or expired.
 
-        The entry's second lies far in the past, and follows from a hash of the key. So a key that dies often gets only one
-        entry in each flush.
+        The entry's second lies far in the past, and follows from a hash of the key. So the entries of a key that is deleted
+        again and again coincide, and each flush stores only one.
         """
         self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
-        """Returns whether a write needs a new entry, given the new record's lifetime and the due time of the record before
-        it.
+        """Returns whether a write needs a new entry, given the new record's lifetime and the due time of the replaced record.
 
-        It does if the due time moves earlier, if the record outlives its key, or if the old entry may have been parked.
+        It does if the due time moves earlier, if the record has to stay long after its key has expired, or if the old entry
+        may have been parked.
         """
         return (
             life.due_ms < before_ms
@@ -147,7 +152,8 @@ class KeyExpiryIndex:
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
         """Calls `then` with about `limit` row keys that are due by `until_ms`, the earliest first.
 
-        A worker reads them if they are in the engine. A flush still keeps these entries until `drop_taken` is called.
+        A worker reads them if they are in the engine. Until `drop_taken` is called, a flush still stores the taken entries,
+        so a crash does not lose them.
         """
         self.now_ms = until_ms
         last = min(until_ms // 1000, self.kept_from - 1)

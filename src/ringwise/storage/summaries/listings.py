@@ -36,7 +36,7 @@ TRIES_MAX = 8  # flushes are seconds apart
 
 
 class Entry(NamedTuple):
-    """One row of a listing. The last three fields are reliable only if the listing is `counted`."""
+    """One row of a listing. The last three fields are reliable only if the listing was asked to compute them (`counted`)."""
 
     slot: int
     row_key: bytes

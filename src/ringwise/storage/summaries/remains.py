@@ -48,11 +48,13 @@ def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_m
 
 
 class KnownRemains:
-    """Caches the remains of dead records, and the keys of collected rows, so that tombstone collection need not read them
-    again.
+    """Caches what tombstone collection knows of rows, so that it need not read them again: the *remains* of deleted and
+    expired records, which are the records without their long values, and the keys of rows that are *gone*, because they were
+    collected.
 
-    The oldest remains make room for new ones. A row that is gone stays until the expiry index comes to it, and further such
-    rows are left out. The index takes the oldest first, so to drop these would leave none that it needs.
+    When the cache is full, the oldest remains make room for new ones. The keys of gone rows are not evicted; new ones are
+    refused instead. The expiry index asks for the oldest keys first, so evicting those would drop each key just before it is
+    needed.
     """
 
     def __init__(self) -> None:
@@ -91,7 +93,10 @@ class KnownRemains:
         return taken
 
     def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains]:
-        """Forgets what is known of rows that were just written, also in the reads under way. Returns their former remains."""
+        """Forgets what is known of rows that were just written, and keeps the reads under way from caching their old records.
+
+        Returns the remains that these rows had, by row key.
+        """
         for unwritten in self.reading:
             unwritten.difference_update(written)
         self.take_gone(written)

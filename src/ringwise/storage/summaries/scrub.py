@@ -34,7 +34,7 @@ WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not b
 
 
 class Scrub:
-    """Reads all records of a store slowly, in passes, to find damage and to correct the summaries.
+    """Reads all records of a store slowly, in passes, to find damage and to correct the summaries (Merkle trees and counts).
 
     Slots whose summaries are unknown come first.
     """
@@ -172,7 +172,8 @@ class Scrub:
     def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
         """Replaces the summaries of these slots by those that the scrub has `found`, and marks the slots as known and ready.
 
-        A slot with a damaged record keeps its summary if that is known, because the summary says more than the record.
+        A slot with a damaged record keeps its summary if that is known. That summary still has the hash and the counts of the
+        intact record, which the scrub could not compute.
         """
         summaries = self._summaries
         unknown = self._summaries.unknown

@@ -145,8 +145,8 @@ class Summaries:
             self.void.add_unknown()
 
     def bucket_of(self, prefix: bytes) -> BucketSummary | None:
-        """Returns the summary of the bucket with this prefix, and creates it if needed. Returns None for hints and ended
-        buckets.
+        """Returns the summary of the bucket with this prefix, and creates it if needed. Returns None for hints, and for
+        buckets that were emptied or dropped.
         """
         if prefix not in self.live and (prefix == HINTS.prefix or self._is_void(prefix)):
             return None
@@ -324,8 +324,8 @@ class Summaries:
             self._fold(maxsize)
 
     def _put_aside(self) -> None:
-        """Moves the writes of rows that are already unsettled from the journal to `aside`, where each row counts as one
-        change.
+        """Takes the writes of rows that are already unsettled out of the journal, and keeps in `aside` only the checksum that
+        each such row had before them. `_take_up` later counts all these writes of a row as one change.
         """
         # hot path
         aside = self.aside
@@ -342,7 +342,8 @@ class Summaries:
             column[:] = compress(column, map(not_, is_again))
 
     def _take_up(self, row_keys: Iterable[bytes]) -> None:
-        """Moves those of the rows that are in `aside` back into the journal, each as one change up to its present record.
+        """Appends one change to the journal for each of these rows whose writes `_put_aside` has taken out: from the checksum
+        that `aside` has kept to that of the present record.
 
         A row of an emptied bucket may be gone from the memtable, and then counts as removed.
         """

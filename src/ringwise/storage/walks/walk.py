@@ -79,7 +79,12 @@ class _Walk(NamedTuple):
 
 
 class Walks:
-    """Lists the row keys of one store from memory and the engine, a page at a time, in the order of the requests."""
+    """Lists the row keys of one store from memory and the engine, a page at a time, in the order of the requests.
+
+    A *walk* is one such request. It covers a range of scan *positions*, each of which consists of a key's slot and hash. The
+    memtable has one *table*, a dictionary, for each slot. A large table gets an index, so that it need not be sorted for each
+    page.
+    """
 
     def __init__(
         self,
@@ -134,10 +139,10 @@ class Walks:
         return True
 
     def forget_indexes(self) -> None:
-        """Discards the indexes of large slots.
+        """Discards the indexes of the large tables.
 
-        Call it when rows have left the memtable, because the length of a table then no longer shows which rows its index
-        lacks.
+        Call it when rows have left the memtable. An index finds its missing rows by the table's length, which works only
+        while the table just grows.
         """
         self._indexes.clear()
 
@@ -176,10 +181,11 @@ class Walks:
         return rows, upto
 
     def _unsorted_records(self, walk: _Walk) -> tuple[Table, int]:
-        """Returns the memtables' records of the walk's one slot, and the position up to which they include all rows of the
-        range.
+        """Returns the memtables' records for a walk within one slot, by row key, and the position below which no row from
+        `walk.start` on is missing.
 
-        Of a large table it takes only about `limit` records. The result may have rows outside the range.
+        Of a large table it takes only about `walk.limit` records. The result may also have rows before `walk.start` or behind
+        `walk.end`.
         """
         records: Table = {}
         upto = walk.end
