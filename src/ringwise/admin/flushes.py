@@ -17,18 +17,19 @@ from ringwise.storage.backups.flushed import FlushedBucket, FlushNote
 
 
 class KeptBucket(NamedTuple):
-    """One incarnation, as the members that have answered keep it."""
+    """Describes one flushed incarnation of a bucket, as the members that have answered keep it."""
 
     prefix: bytes
     label: str
     is_dropped: bool
     keys: int | None  # This and the size are estimates for one copy. None means that no member has counted them.
     size_bytes: int
-    notes: list[FlushNote]  # They name it. The first has the newest topology.
+    notes: list[FlushNote]  # These notes name the incarnation. The first one has the newest topology.
     present: set[NodeId]  # These members keep all that they had of it, which is nothing if they were away all its life.
 
     @property
     def is_worth_undoing(self) -> bool:
+        """Returns whether the bucket was dropped, or may have had keys."""
         return self.is_dropped or self.keys != 0
 
     def rules_in(self, document: Document) -> BucketRules:
@@ -47,7 +48,7 @@ class Flush(NamedTuple):
 
 
 def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
-    """Returns the flushes, the oldest first.
+    """Returns the flushes that the notes of all members describe, the oldest first. `members` is the size of the cluster.
 
     The note of a member that was away spans several epochs, and the others may have erased theirs. So an incarnation gets the
     first epoch in which it can have ended. It then neither joins a flush that is known exactly, nor passes for a later one.
@@ -77,10 +78,10 @@ def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
 def may_lack_writes(
     document: Document, rules: BucketRules, present: Collection[NodeId], defaults: Iterable[str]
 ) -> bool:
-    """Returns whether the other members can have acknowledged a write to the bucket by themselves.
+    """Returns whether the members that are not `present` can have acknowledged a write to the bucket by themselves.
 
-    That is so for a majority of the owners in a data centre, and for as many nodes as the bucket's level needs. `defaults` are
-    the levels of the nodes, which count where the bucket has none.
+    They can if they are a majority of some owners in a data centre, or as many nodes as the bucket's level needs. `defaults`
+    are the default levels of the nodes, which count where the bucket has none.
     """
     members = {each.id for each in document.members} - {each.id for each in document.former}
     if not (absent := {*members.difference(present), *document.bootstrapping, *document.lost}):

@@ -102,7 +102,9 @@ def _fetch(members: Members, flush: Flush, document: Document, directory: Path) 
 
 
 def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Path) -> None:
-    """Raises ClickException if the download would fail, or make a node on the same file system erase the flush."""
+    """Raises ClickException if the directory lacks room for the download, or if that would make a node on its file system
+    erase the flush.
+    """
     volume = volume_of(directory).decode()
     free = free_bytes(directory)
     own = sum(each["bytes"] for each in staged) + max(each.size_bytes for each in flush.buckets)

@@ -163,7 +163,7 @@ def _next_batch(parts: Iterator[tuple[bytes, SavedPart]]) -> list[tuple[bytes, S
 
 
 def has_keys(backup: Backup, label: str) -> bool:
-    """Returns whether a restore of this bucket would find any key. Raises StorageError, PageUnreadable and OSError."""
+    """Returns whether the backup has any key in the bucket with this label. Raises StorageError, PageUnreadable and OSError."""
     if (saved := find(backup.document, label)) is None:
         return False
     bucket = Bucket(saved)

@@ -199,6 +199,7 @@ def _time_text(flush: Flush) -> str:
 
 
 def _buckets_text(flush: Flush) -> str:
+    """Returns words that name the buckets of a flush, each with its estimated number of keys."""
     if not _has_keys(flush):
         return "its keys, which only absent members may have"
     return ", ".join(

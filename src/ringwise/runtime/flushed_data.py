@@ -66,7 +66,7 @@ LACKS_ROOM_NOTE = (
 
 
 class FlushedData:
-    """Has the flushed data of one node. Build it before the node, whose start would purge the held rows."""
+    """Keeps the flushed and dropped buckets of one node. Build it before the node, whose start would purge the held rows."""
 
     def __init__(
         self,
@@ -77,7 +77,10 @@ class FlushedData:
         worker: ThreadWorker,
         enter_turn: Callable[[], None],
     ) -> None:
-        """`worker` has one thread. Raises OSError."""
+        """Loads the notes of earlier flushes, and lets the store hold the rows that no snapshot has yet. Raises OSError.
+
+        `worker` must have exactly one thread, because the work on files relies on its order.
+        """
         self._directory = settings.data_dir.absolute() / DIRECTORY
         self._keep_ms = settings.undo_minutes * 60_000
         self._node = node
@@ -109,14 +112,19 @@ class FlushedData:
         store.held.update(*(note.prefixes for note in self._held()))
 
     def resume(self, epoch: int) -> None:
-        """Takes the epoch of the node's stored document. A crash may have lost a flush, which the node then hears again."""
+        """Drops the notes of flushes that are later than `epoch`, which is that of the node's stored topology document.
+
+        A crash may have lost the document of a flush. The node then hears of that flush again.
+        """
         for note in self._held():
             if note.epoch > epoch:
                 self._store.held -= note.prefixes
                 self._forget([note.epoch])
 
     async def close(self) -> None:
-        """Gives up the snapshot that is under way. The next start makes it."""
+        """Gives up the snapshot that is being made, and closes the open one. The next start makes the unfinished snapshot
+        again.
+        """
         self._is_closed = True
         if self._saving is not None:
             self._saving.cancel()
@@ -126,16 +134,20 @@ class FlushedData:
 
     @property
     def takes_space(self) -> bool:
-        """Returns whether it has files that it would give up, or is giving up, to make room."""
+        """Returns whether the node has flushed data that it would erase to make room, or is erasing."""
         return bool(self._erasable_places() or self._removals or (self._saving and self._held()))
 
     @property
     def needed_free_bytes(self) -> int:
-        """Returns the free space of the file system below which it erases flushes."""
+        """Returns the free space of the file system below which the node erases flushes."""
         return _needed_free_bytes(self._space)
 
     def hold(self, before: Document, after: Document, ended: Collection[bytes]) -> None:
-        """Notes a flush, before the store hears of it."""
+        """Writes the note of a flush, and lets the store hold the rows of the `ended` incarnations. Call it before the store
+        hears of the flush.
+
+        It keeps nothing if undo is off, if the disk lacks room, or if the buckets are caches.
+        """
         is_flush = not after.restoring  # A restore replaces the incarnations of an empty cluster.
         if not (is_flush and self._keep_ms) or after.epoch in self.notes:
             return
@@ -168,7 +180,11 @@ class FlushedData:
         self._save_if_due()
 
     def measured(self, space: Space, *, is_outdated: bool = False) -> None:
-        """Erases what is too old. Before the disk is low on space (S12), it also erases the oldest snapshot."""
+        """Takes a measurement of the disk, erases the flushes that are too old, and saves held rows if that is due.
+
+        If the disk is nearly low on space (S12), it also erases the oldest snapshot that is not pinned. It does not if the
+        measurement `is_outdated`, which means that it began before the last erasure had ended.
+        """
         self._space = space
         now_ms = _wall_ms()
         self._lacks_room = lacks_room(space, 0)
@@ -183,10 +199,10 @@ class FlushedData:
             if oldest is None:
                 self._release_all()
         self._save_if_due()
-        if old := [
-            each for each in self._held() if each.epoch > self._synced and each.wall_ms + SYNC_AFTER_MS < now_ms
-        ]:
-            self._synced, paths = old[-1].epoch, [self._directory / each.file_name for each in old]
+        old = [each for each in self._held() if each.epoch > self._synced and each.wall_ms + SYNC_AFTER_MS < now_ms]
+        if old:
+            self._synced = old[-1].epoch
+            paths = [self._directory / each.file_name for each in old]
             self._worker.submit(partial(_sync_existing, [*paths, self._directory]), _log_failure)
 
     def hurry(self) -> None:
@@ -200,7 +216,11 @@ class FlushedData:
         return bool(self._urgent) and (self._store.is_purging or not self._urgent.isdisjoint(self._store.held))
 
     async def snapshot_of(self, flush: int) -> tuple[Path, Document]:
-        """Returns the snapshot with the rows of a flush, as soon as there is one, and their topology. Raises Refused."""
+        """Waits until a snapshot has the rows of a flush. Returns its directory, and the topology document from before the
+        flush.
+
+        Raises Refused if the node does not keep the flush.
+        """
         epoch = self._epoch_of(flush)
         self.hurry()
         while epoch in self.notes and epoch not in self._saved:
@@ -225,6 +245,7 @@ class FlushedData:
         await self._run(partial(sync_path, path.parent))
 
     def renew_pin(self, flush: int) -> None:
+        """Keeps a flush that is pinned for `--undo-minutes` from now on."""
         if (epoch := self._epoch_of(flush)) in self._pinned:
             self._pinned[epoch] = _wall_ms() + self._keep_ms
 
@@ -278,9 +299,10 @@ class FlushedData:
         return self.notes[epoch].document
 
     async def erase(self) -> int:
-        """Erases all, and returns the number of flushes. It ends when the store has purged their rows, or has failed to.
+        """Erases all flushed data, and returns the number of flushes. It ends when the store has purged their rows, or has
+        failed to.
 
-        Raises OSError if a file stays.
+        Raises OSError if a file cannot be deleted.
         """
         count = len(self.notes)
         saving = self._saving
@@ -316,11 +338,14 @@ class FlushedData:
         return not lacks_room(space, fixed_bytes + ceil(share * space.stored_bytes))
 
     def _btree_copy_bytes(self) -> int:
-        """The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time."""
+        """Returns the room that the members on this file system need to copy their B-trees at once, since these cannot be
+        linked.
+        """
         engine = self._engine
         return engine.btree.file_bytes * self._space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
 
     def _held(self) -> list[FlushNote]:
+        """Returns the notes whose rows are still in the store, and in no snapshot."""
         return [note for note in self.notes.values() if note.epoch not in self._saved]
 
     def _forget(self, epochs: Iterable[int]) -> None:
@@ -342,6 +367,8 @@ class FlushedData:
             self._remove(partial(sync_path, self._directory), frozenset(self._store.held))
 
     def _remove(self, work: Callable[[], None], released: Collection[bytes] = ()) -> None:
+        """Has the worker delete or sync files. Afterwards, the store may purge the incarnations that are `released`."""
+
         def done(error: BaseException | None) -> None:
             self._removals -= 1
             self.erasures += not released
@@ -359,7 +386,7 @@ class FlushedData:
             _log_failure(error)
 
     def _delete(self, path: Path) -> None:
-        """Deletes a note or a snapshot, if it exists. Raises OSError, and then leaves it to the next `erase`."""
+        """Deletes a note or a snapshot, if it exists. If that fails, it raises OSError, and the next `erase` tries again."""
         self._unremoved.add(path)
         if path.is_dir():
             shutil.rmtree(path)
@@ -370,6 +397,7 @@ class FlushedData:
     # -- snapshots
 
     def _save_if_due(self) -> None:
+        """Begins a snapshot of the held rows if they are large or urgent, or if the pause after the last snapshot is over."""
         if not self._store.held or self._saving or self._is_closed:
             return
         is_large = any(note.size_bytes > SMALL_BYTES for note in self._held())
@@ -394,14 +422,17 @@ class FlushedData:
             self._remove(partial(self._delete, place))
         self._remove(partial(sync_path, self._directory), prefixes)
         await self.await_files()
-        self._saving, self._due_s = None, time.monotonic() + PAUSE_S
+        self._saving = None
+        self._due_s = time.monotonic() + PAUSE_S
         self._save_if_due()
 
     def _is_wanted(self, note: FlushNote) -> bool:
         return note.epoch in self.notes
 
     async def _write_snapshot(self, notes: list[FlushNote], snapshot: Path) -> bool:
-        """Returns False if all of these notes were erased meanwhile."""
+        """Makes a durable snapshot with the rows of these notes. Returns False if it has given up, because all of them were
+        erased meanwhile.
+        """
         engine = self._engine
         space = self._space
         copied = self._btree_copy_bytes()
@@ -421,13 +452,16 @@ class FlushedData:
         return True
 
     async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
+        """Runs `work` in a thread, and returns its result. With `after_flush`, it runs when the engines have all writes so
+        far.
+        """
         if after_flush:
             self._enter_turn()
         return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)
 
 
 def lacks_room(space: Space, more_bytes: int) -> bool:
-    """Returns whether the disk would be nearly low on space with so many more bytes."""
+    """Returns whether the disk would be nearly low on space if it had to store `more_bytes`."""
     return space.free_bytes - more_bytes < _needed_free_bytes(space)
 
 

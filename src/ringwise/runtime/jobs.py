@@ -52,17 +52,17 @@ from ringwise.storage.volume import volume_of
 
 T = TypeVar("T")
 
-HOLD_S = 60.0  # for the command to reach all members. If it has died, the node deletes records again
-PAUSE_S = 15.0  # likewise, for the steps on groups
+HOLD_S = 60.0  # The command has so long to reach all members. If it has died, the node then deletes records again.
+PAUSE_S = 15.0  # The steps on groups stay paused for at most so long.
 POLL_S = 0.02
 # In the data directory: the snapshot that is being copied elsewhere. It keeps replaced SSTables on the disk, so it does not stay.
 OUTGOING = "outgoing"
-OUTGOING_S = 600.0  # without a request for it
-PAGE_PAUSE_S = 0.004  # while a backup is verified: at most 64,000 records a second, a quarter of a core
+OUTGOING_S = 600.0  # That snapshot is removed if nobody asks for it for so long.
+PAGE_PAUSE_S = 0.004  # So a backup verifies at most 64,000 records a second, which takes a quarter of a core.
 
 
 class NodeJobs:
-    """`Jobs` of server/jobs.py."""
+    """Runs the long jobs of one node. It implements `Jobs` of server/jobs.py, which describes the public methods."""
 
     def __init__(
         self,
@@ -204,7 +204,7 @@ class NodeJobs:
         return self._start("erasure", self._erase_flushes)
 
     async def close(self) -> None:
-        """Gives up the job, and waits for its present step."""
+        """Cancels the job that is running, and waits until its thread has finished the present step."""
         self.undo.stop()
         if self._task is not None:
             self._task.cancel()
@@ -217,6 +217,7 @@ class NodeJobs:
             raise Busy(f"this node runs a {self.last.kind}; try again when that has ended")
 
     def _release(self) -> None:
+        """Ends the hold of a backup, so that the node deletes records again."""
         if self._hold is not None:
             self._hold[2].cancel()
         self._hold = None
@@ -224,13 +225,14 @@ class NodeJobs:
         self._tell_cut()
 
     def _tell_cut(self) -> None:
-        """The snapshot gets no more writes, or it will fail."""
+        """Tells the other members and the waiting commands that this node's snapshot gets no more writes, or is going to fail."""
         self._node.backup_stages.reach(CUT)
         while self._when_cut:
             self._enter_turn()
             self._when_cut.pop()()
 
     def _held(self, backup: str) -> tuple[Document, asyncio.TimerHandle]:
+        """Returns the topology document and the timer of a backup's hold. Raises Refused if that hold has ended."""
         if self._hold is None or self._hold[0] != backup:
             raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
         return self._hold[1:]
@@ -242,6 +244,7 @@ class NodeJobs:
         return job
 
     def _start(self, kind: str, work: Callable[[Job], Awaitable[None]]) -> Job:
+        """Starts `work` as the node's job, and returns the job. Raises Busy while another job runs."""
         self._check_idle()
         job = self.last = Job(secrets.token_hex(8), kind)
 
@@ -327,7 +330,7 @@ class NodeJobs:
         job.result = {"flushes": await self._flushed.erase()}
 
     async def _list_files(self, backup: str, document: Document, snapshot: Path, job: Job) -> dict[str, Path]:
-        """Verifies a snapshot, and makes its files the result of the job. Returns them by name, for `read`."""
+        """Verifies a snapshot, and makes the list of its files the result of the job. Returns their paths by name, for `read`."""
         records = await self._describe_snapshot(backup, document, snapshot, job)
         paths = await self._run(partial(files_in, snapshot))
         files = [await self._run(partial(describe, snapshot, path)) for path in paths]
@@ -339,6 +342,9 @@ class NodeJobs:
         return {file.name: path for file, path in zip(files, paths, strict=True)}
 
     async def _link_outgoing(self, backup: str, document: Document) -> tuple[Path, Document]:
+        """Takes a snapshot of hard links within the data directory, from where it is copied. Returns its path and its
+        topology document.
+        """
         await self._remove_outgoing()
         await self._run(partial(self._outgoing.mkdir, mode=0o700))
         snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
@@ -346,7 +352,11 @@ class NodeJobs:
 
     @asynccontextmanager
     async def _paused(self, backup: str) -> AsyncIterator[None]:
-        """If the command has not paused the steps, the members do it, until all have cut their snapshots. Raises Refused."""
+        """Keeps the steps on groups paused within the block, until all members have cut their snapshots. Raises Refused.
+
+        Usually the command has paused them, and this does nothing. For the command of an earlier release, the members agree
+        on the pause.
+        """
         if self._pause is not None and self._pause[0] == backup:
             yield
             return
@@ -374,7 +384,11 @@ class NodeJobs:
         raise Refused(f"the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
 
     async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> Document:
-        """Returns the document for its manifest, which knows of every flushed bucket whose rows the snapshot may lack."""
+        """Takes a snapshot of the engines, and returns the topology document for its manifest.
+
+        That document knows of every flushed bucket whose rows the snapshot may lack. Raises Refused if the layout has changed
+        meanwhile.
+        """
         async with self._paused(backup):
             self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
             finish = await self._run(partial(self._engine.begin_snapshot, snapshot, previous), after_flush=True)
@@ -386,7 +400,7 @@ class NodeJobs:
         return present
 
     async def _describe_snapshot(self, backup: str, document: Document, snapshot: Path, job: Job) -> int:
-        """Verifies it, and writes its manifest. Returns the number of its records."""
+        """Verifies a snapshot, writes its manifest, and returns the number of its records. Raises DataLost."""
         engine = await self._run(partial(open_to_read, snapshot))
         verification = Verification(engine, live=prefixes_of(document))
         try:
@@ -398,12 +412,16 @@ class NodeJobs:
         return verification.records
 
     def _keep_staged(self, backup: str, files: dict[str, Path]) -> None:
+        """Lets `read` serve these files of a backup for a further OUTGOING_S."""
         if self._staged is not None:
             self._staged[2].cancel()
         self._staged = backup, files, asyncio.get_running_loop().call_later(OUTGOING_S, self._drop_staged)
 
     def _drop_staged(self) -> None:
-        """The one thread of the jobs removes it, before whatever comes next. What it cannot remove fails the next backup."""
+        """Removes the outgoing snapshot. The one thread of the jobs does that before any later work.
+
+        A file that cannot be removed makes the next backup fail.
+        """
         if self._staged is not None:
             self._staged[2].cancel()
         self._staged = None
@@ -432,7 +450,9 @@ class NodeJobs:
         job.result = {"records": records, "root": f"{root:016x}"}
 
     async def _compact(self, job: Job) -> None:
-        """It erases the flushed data, too (S13). Its sizes are those of the engines and the commit log."""
+        """Erases the flushed data (S13), and rewrites the engines' files. The result has the size of engines and commit log,
+        before and after.
+        """
         before = self._engine.table_bytes + self._store.log_bytes
         await self._flushed.erase()
         for _ in range(2):  # S10: the second flush deletes the pages that the first one has freed
@@ -446,6 +466,7 @@ class NodeJobs:
         job.result = {"bytes_before": before, "bytes": self._engine.table_bytes + self._store.log_bytes}
 
     async def _read_all(self, job: Job, verification: Verification, pause_s: float) -> None:
+        """Runs a verification to its end, with a pause after each page of rows. Raises DataLost at the first damage."""
         pages = verification.pages()
         while await self._run(lambda: next(pages, None)) is not None:
             if verification.damage:
@@ -454,7 +475,10 @@ class NodeJobs:
             await asyncio.sleep(pause_s)
 
     async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
-        """Runs `work` in a thread. `after_flush`: when the engines have all writes so far, and before the next flush."""
+        """Runs `work` in a thread, and returns its result.
+
+        With `after_flush`, it runs when the engines have all writes so far, and before the next flush of the memtable.
+        """
         if after_flush:
             self._enter_turn()
         return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)

@@ -28,26 +28,32 @@ from ringwise.core.data.types.stream_rows import ENTRIES, GROUPS
 from ringwise.core.operations.internal_keys import TEMPORARY, TEMPORARY_DIGITS
 from ringwise.core.operations.saved_values import Member, SavedPart
 
-# It yields commands that may be applied in any order, and gets their replies. It may raise InvalidRequest.
+# A plan yields lists of commands, which may be applied in any order, and gets their replies. It may raise InvalidRequest.
 Plan: TypeAlias = Generator[list[Words], list[Any], None]
 
-TEMPORARY_MS = 3_600_000  # after its last write: far longer than an import waits for a cluster
+TEMPORARY_MS = (
+    3_600_000  # A temporary key lives so long after its last write, far longer than an import waits for a cluster.
+)
 PIECE_BYTES = 1024 * 1024  # Every node accepts an argument of this size.
-SIBLINGS_BYTES_MAX = 16 * 1024 * 1024  # in one command: half of what a node takes
+SIBLINGS_BYTES_MAX = 16 * 1024 * 1024  # One command has at most so much, which is half of what a node takes.
 
 
 def temporary_name(key: bytes, key_bytes_max: int) -> bytes:
-    """It begins as the key does, so it has the same hash tag, and a user with the right to a prefix may write it."""
+    """Returns a new random name for the temporary key in which the value of `key` is collected.
+
+    The name begins as the key does, so it has the same hash tag, and a user with the right to a prefix may write it.
+    """
     ending = TEMPORARY + secrets.token_hex(TEMPORARY_DIGITS // 2).encode()
     return key[: key_bytes_max - len(ending)] + ending
 
 
 def stem_of(temporary: bytes) -> bytes:
-    """What all temporary names of one key share."""
+    """Returns a temporary name without its random digits. All temporary names of one key share this stem."""
     return temporary[:-TEMPORARY_DIGITS]
 
 
 def fits_one_command(entry: Entry) -> bool:
+    """Returns whether one RW.LOAD can write the entry. Any other entry needs a temporary key."""
     version, *siblings = entry.versions
     if isinstance(version.value, bytes):
         return not siblings or (len(siblings) < PAGE_MEMBERS and entry.size_bytes() <= SIBLINGS_BYTES_MAX)
@@ -56,6 +62,7 @@ def fits_one_command(entry: Entry) -> bool:
 
 
 def deletion(old: Entry) -> Plan:
+    """Yields the command that deletes the versions of a key that were read, and no later ones."""
     yield [(b"RW.DEL", old.key, b"CONTEXT", old.context)]
 
 
@@ -95,7 +102,11 @@ def merge_command(key: bytes, part: SavedPart) -> Words:
 
 
 def for_release_0_5(old: Entry, new: Entry, temporary: bytes, has_ttl: bool) -> Plan:
-    """T6: without RW.LOAD and RW.PLACE, each sibling takes a command, and so does the end of a bucket's time to live."""
+    """Yields the commands that replace a key on nodes of release 0.5.0, which lack RW.LOAD and RW.PLACE (T6).
+
+    Each sibling of a string takes a command. If the bucket `has_ttl`, one more command removes its time to live from a key
+    that has no expiry.
+    """
     visible = new.versions[0]
     if visible.type == "string":
         for value, content_type, flags, expiry in map(_sibling_words, reversed(new.versions)):
@@ -139,6 +150,7 @@ def _with_positions(version: Version, position_at: Callable[[int], bytes]) -> It
 
 
 def _string_words(entry: Entry) -> list[bytes]:
+    """Returns the arguments of RW.LOAD that follow the word STRING: the sessions of RW.INCR, and four words for each sibling."""
     return [entry.sessions, *chain.from_iterable(map(_sibling_words, entry.versions))]
 
 
@@ -148,7 +160,7 @@ def _sibling_words(version: Version) -> Words:
 
 
 def _member_words(version: Version) -> Iterable[Words]:
-    """Of each member, for the command that adds it."""
+    """Returns, for each member of a collection, its arguments in the command that adds it."""
     members = version.value
     if isinstance(members, bytes):
         return [(members,)]
@@ -165,6 +177,7 @@ def _member_words(version: Version) -> Iterable[Words]:
 
 
 def _expiry_commands(key: bytes, expiries: Members) -> Iterator[list[Words]]:
+    """Yields, for one page of a hash's fields after another, the commands that give these fields their expiries."""
     for page in in_pages(by_hash(expiries)):
         by_time = defaultdict(list)
         for name, expiry_ms in page:
@@ -173,12 +186,13 @@ def _expiry_commands(key: bytes, expiries: Members) -> Iterator[list[Words]]:
 
 
 def _stream_rows(members: Members) -> Iterator[Words]:
-    """The entries come before the groups that have read them."""
+    """Yields the rows of a stream as arguments of RW.XLOAD. The groups come last, after the entries that they have read."""
     for are_groups in (False, True):
         yield from ((name + rest,) for name, rest in in_order(members) if name.startswith(GROUPS) == are_groups)
 
 
 def _in_parts(members: Iterable[Words]) -> Iterator[list[bytes]]:
+    """Yields the arguments of the members in lists that each fit into one command."""
     words: list[bytes] = []
     size_bytes = 0
     for member in members:

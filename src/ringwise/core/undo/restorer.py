@@ -84,7 +84,10 @@ class Restorer(NodeProtocol):
                 progress.error = str(error)
             except Exception as error:  # The engines raise bare Exception. Each step was whole, so the node goes on.
                 progress.error = str(error) or repr(error)
-            work.compute(copies.close)
+            try:
+                work.compute(copies.close)
+            except OSError as error:
+                progress.error = progress.error or f"the fetched rows cannot be removed: {error}"
             progress.has_ended = True
 
         self._shared.jobs.start(run, holds_records=never)

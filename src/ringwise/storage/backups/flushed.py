@@ -87,12 +87,15 @@ class FlushNote(msgspec.Struct, frozen=True):
 
 
 def write_note(directory: Path, note: FlushNote) -> None:
-    """Writes it without a sync. Raises OSError."""
+    """Writes a note into its file in the directory, without a sync. Raises OSError."""
     (directory / note.file_name).write_bytes(with_checksum(msgspec.msgpack.encode(note)))
 
 
 def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
-    """Returns this node's notes by epoch, each with its directory. It removes what a crash has left. Raises OSError."""
+    """Returns this node's notes in the order of their epochs, each with its directory. Raises OSError.
+
+    It deletes damaged notes, those of other nodes, and the directories without a note, which a crash has left.
+    """
     found = []
     for path in [*directory.glob(f"*{_NOTE}"), *directory.glob(f"*/*{_NOTE}")]:
         data = path.read_bytes()
@@ -107,10 +110,11 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
 
 
 def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNote:
-    """Chooses the note that goes if there are too many: the smallest, where each flush of the same buckets halves the size.
+    """Returns the note that is dropped if there are too many: the smallest, where each flush of the same buckets halves the
+    size.
 
-    So a test suite displaces its own flushes, whether it uses one bucket again and again, or many small ones. `notes` are in
-    the order of their epochs. A note with one of the `pinned` epochs goes last.
+    So a test suite displaces its own flushes, whether it uses one bucket again and again, or many small ones. The newest
+    notes always stay, and one with a `pinned` epoch is chosen last. `notes` have to be in the order of their epochs.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]
     counts = Counter(names)
@@ -119,7 +123,10 @@ def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNo
 
 
 def vote_rows(engine: Engines) -> Pairs:
-    """Returns the votes on steps. Call it by `Store.checkpoint`, because they move between rows. Raises ReadFailed."""
+    """Returns the rows with this node's votes on steps. Raises ReadFailed.
+
+    Call it by `Store.checkpoint`, because votes move between rows, and a flush of the memtable could let the scan miss one.
+    """
     slot = slot_of(STEPS).to_bytes(2)
     pages = _pages(engine, *(slot + each for each in range_of(HINTS.prefix)))
     return [row for page in pages for row in page if _hint_key(row[0]).startswith(STEPS)]
@@ -128,9 +135,9 @@ def vote_rows(engine: Engines) -> Pairs:
 def copy_rows(
     engine: Engines, prefixes: Collection[bytes], votes: Pairs, snapshot: Path
 ) -> Generator[None, None, None]:
-    """Makes a snapshot with only these incarnations, their late writes, and the votes. It yields to divide the work.
+    """Makes a snapshot with only the incarnations that have these prefixes, their late writes, and the given votes.
 
-    Raises StorageError, RecordDamaged and OSError.
+    It yields to divide the work. Raises StorageError, RecordDamaged and OSError.
     """
     with closing(SnapshotWriter(snapshot)) as copy:
         btree_bytes = 0
@@ -149,7 +156,7 @@ def copy_rows(
 
 
 def _rows_of(engine: Engines, prefixes: Collection[bytes]) -> Iterator[Pairs]:
-    """Yields ascending runs, which may be empty."""
+    """Yields the rows of these incarnations and their late writes, in ascending runs. A run may be empty. Raises ReadFailed."""
     wanted = [range_of(each) for each in sorted({*prefixes, HINTS.prefix})]
     run = Pairs()
     read = 0

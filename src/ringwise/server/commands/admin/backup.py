@@ -131,12 +131,13 @@ def _users_in(packed: bytes) -> list[User]:
 
 
 def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) -> bytes:
-    """A command line refuses a format above the `known` one, although it needs only members, owners and buckets.
+    """Returns the encoded topology document for a command line that can read formats up to `known`.
 
-    Later formats have added fields at the end, which it skips. But with a lower format, `ringwise backup` of 0.4.0 pauses no
-    steps. The members then pause them by themselves (runtime/jobs.py).
+    A command line refuses a higher format, although it needs only members, owners and buckets, and skips the later fields. So
+    the document gets the lower format. With that, `ringwise backup` of 0.4.0 pauses no steps, and the members pause them by
+    themselves (runtime/jobs.py).
 
-    It gets no users, since any client may ask, and their rules have the hashes of passwords.
+    The document has no users, since any client may ask for it, and their rules have the hashes of passwords.
     """
     return msgspec.structs.replace(document, format=min(document.format, known), users=[]).encode()
 
@@ -168,6 +169,7 @@ def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
 
 
 def _order_in(packed: bytes) -> Order:
+    """Returns the order of an undo in a client's argument. Raises Refused if the argument is none."""
     try:
         order = msgspec.msgpack.decode(packed, type=Order)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
