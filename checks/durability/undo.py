@@ -270,7 +270,7 @@ def check_many(trial: Trial, flushes: int, nodes: int, *options: str) -> list[ob
 def measure(trial: Trial, behind: Sequence[str], keys: int, players: int, *options: str) -> list[float]:
     """Fills, flushes and undoes a bucket on three nodes. With --merge among the `options`, the board is written in between.
 
-    Returns the seconds, the processor seconds of the command and of all nodes, and the peak MiB of the command and of a node.
+    Returns the seconds, the processor seconds of the command and of all nodes, and the peak MiB of the largest node.
     """
     nodes = servers.serve(trial, trial.directory / "nodes", behind=behind, count=3)
     system = servers.running("ringwise", "Ringwise", [node.port for node in nodes])
@@ -280,6 +280,7 @@ def measure(trial: Trial, behind: Sequence[str], keys: int, players: int, *optio
         patiently(
             partial(client.zadd, "board", {f"player:{each}": each for each in range(at, min(at + PAGE, players))})
         )
+    size = patiently(client.dbsize)
     patiently(client.flushdb)
     until(lambda: all(any((node.data / DIRECTORY).glob("*/*.note")) for node in nodes), "the snapshots of the flush")
     if options:
@@ -295,10 +296,10 @@ def measure(trial: Trial, behind: Sequence[str], keys: int, players: int, *optio
     took_s = time.monotonic() - began_s
     nodes_s += system.cpu_seconds()
     trial.expect(status == 0, "the undo has failed")
-    trial.expect(patiently(client.dbsize) == keys + bool(players), "keys are missing")
+    trial.expect(patiently(client.dbsize) == size, "keys are missing")
     trial.expect(patiently(partial(client.zcard, "board")) == players, "players are missing")
     peaks_kib = [int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) for pid in system.pids]
-    return [took_s, usage.ru_utime + usage.ru_stime, nodes_s, usage.ru_maxrss / 1024, max(peaks_kib) / 1024]
+    return [took_s, usage.ru_utime + usage.ru_stime, nodes_s, max(peaks_kib) / 1024]
 
 
 def check_speed(trial: Trial, keys: int, players: int, runs: list[str]) -> None:
@@ -309,7 +310,7 @@ def check_speed(trial: Trial, keys: int, players: int, runs: list[str]) -> None:
             figures = measure(part, behind, keys, players, *["--merge"] * (name == "merge"))
         each_us = 1e6 * (figures[1] + figures[2]) / (keys + players)
         rows.append([name, *(f"{each:.1f}" for each in (*figures, each_us))])
-    headings = ["undo", "seconds", "command, CPU s", "nodes, CPU s", "command, MiB", "node, MiB", "CPU µs for each"]
+    headings = ["undo", "seconds", "command, CPU s", "nodes, CPU s", "node, MiB", "CPU µs for each"]
     trial.table(f"{keys:,} keys of 100 bytes, and a board of {players:,} players", headings, rows)
 
 

@@ -51,10 +51,10 @@ class Members:
             )
         ]
 
-    def check(self, flush: Flush, document: Document, partial: bool, outcome: str = "Nothing was restored") -> str:
+    def check(self, flush: Flush, document: Document, partial: bool) -> str:
         """Returns a warning about the members that have no copy of the flush, or "" if all have one.
 
-        If the others may lack acknowledged writes, it raises a ClickException with `outcome`, unless `partial` is set.
+        If the others may lack acknowledged writes, it raises ClickException, unless `partial` is set.
         """
         failed = {member.id: reason for member, reason in self.failures.items()}
         present = set.intersection(*(each.present for each in flush.buckets)) - failed.keys()
@@ -67,5 +67,5 @@ class Members:
             f"{'buckets' if lacking[1:] else 'bucket'} {', '.join(lacking)} in flush {flush.number}"
         )
         if not partial:
-            raise click.ClickException(f"{text}. {outcome}: start what is down, or say --partial")
+            raise click.ClickException(f"{text}. Nothing was restored: start what is down, or say --partial")
         return text

@@ -2,13 +2,14 @@
 
     STAGE on the members that keep it ─▶ for each bucket: RESTORE with a share of the slots, PROGRESS until all end ─▶ FINISH
 
-If a member fails, its unfinished slots go to the others, provided that they still have every write.
+If a member fails, its unfinished slots go to the others. But the undo stops if that member has a snapshot. A transaction that
+was never acknowledged may be in this snapshot alone, so the keys that are restored without it could show the transaction in part.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -41,6 +42,7 @@ from ringwise.core.undo.order import SLOTS_AT_ONCE_MAX, Mode, Order, Progress, T
 BYTES_AT_ONCE = (
     64 * 1024 * 1024
 )  # A member takes the slots for about so much data together, and may have to fetch them.
+TORN = "a transaction that was under way at the flush may come back in part"
 UNFINISHED = "The undo is unfinished, and the members keep the flush for it"
 
 
@@ -106,13 +108,13 @@ class _BucketUndo:
         tally = Tally()
         with share_progress(f"restoring {label}") as show:
             while self._left:
-                failed_before = len(self._members.failures)
+                keepers = self._members.keeping(self._flush)
                 orders = self._orders(present, target)
                 reports = self._follow(orders, show)
                 for member, progress in reports.items():
                     tally.add(progress.tally)
                     self._left.difference_update(orders[member].slots[: progress.slots])
-                self._judge(reports, failed_before)
+                self._judge(reports, keepers)
         return tally
 
     def _orders(self, present: Document, target: BucketRules) -> dict[Member, Order]:
@@ -134,7 +136,7 @@ class _BucketUndo:
     def _follow(self, orders: Mapping[Member, Order], show: Callable[[float], None]) -> dict[Member, Progress]:
         """Gives the orders, and waits until each has ended or its member has failed. Returns the last progress of each.
 
-        It returns early if a member has an error that the others cannot make up for.
+        It returns early if a member reports an error, unless --partial lets the others make up for that.
         """
         members = self._members
         ids = self._ask(orders, lambda member: ("RESTORE", msgspec.msgpack.encode(orders[member])))
@@ -145,13 +147,16 @@ class _BucketUndo:
                 members.clients, lambda member: ("PROGRESS", str(self._flush.number), ids.get(member, ""))
             )
             reports |= {member: msgspec.msgpack.decode(asked[member], type=Progress) for member in asked.keys() & ids}
-            if any(each.error and not each.failed_keeper for each in reports.values()):
+            if any(each.error and not (each.failed_keeper and self._partial) for each in reports.values()):
                 break
             show(1 - (len(self._left) - sum(each.slots for each in reports.values())) / len(self._slots))
         return reports
 
-    def _judge(self, reports: Mapping[Member, Progress], failed_before: int) -> None:
-        """Notes the members whose snapshots have failed. Raises ClickException if the undo cannot go on."""
+    def _judge(self, reports: Mapping[Member, Progress], keepers: Collection[Member]) -> None:
+        """Notes the members whose snapshots have failed. Raises ClickException if the undo cannot go on.
+
+        `keepers` are the members with whose snapshots the orders have begun.
+        """
         members = self._members
         if errors := {member: each.error for member, each in reports.items() if each.error and not each.failed_keeper}:
             raise click.ClickException(f"{failure_text(errors)}. {UNFINISHED}: run the command again")
@@ -159,10 +164,13 @@ class _BucketUndo:
         for member in members.clients:
             if member.id in reasons:
                 members.failures.setdefault(member, reasons[member.id])
-        if self._left and len(members.failures) > failed_before:
-            warn(
-                members.check(self._flush, self._document, self._partial, UNFINISHED) or failure_text(members.failures)
-            )
+        lost = {member: reason for member, reason in members.failures.items() if member in keepers}
+        if not (self._left and lost):
+            return
+        if not self._partial:
+            advice = "start what is down, and run the command again"
+            raise click.ClickException(f"{failure_text(lost)}. {UNFINISHED}: {advice}. Without these members, {TORN}")
+        warn(f"{members.check(self._flush, self._document, True) or failure_text(lost)}; {TORN}")
 
     def _ask(
         self, asked: Iterable[Member], words_for: Callable[[Member], tuple[str | bytes, ...]]

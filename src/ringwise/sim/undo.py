@@ -103,6 +103,7 @@ class UndoSimulation(Simulation):
         self._numbers = count()
         self._unanswered = 0
         self._flush = Flush(inf, inf)
+        self._without_flush = rng.choice([None, rng.choice(self.cluster.machines)])  # It has erased its snapshot.
 
     def run(self) -> None:
         with (
@@ -119,7 +120,10 @@ class UndoSimulation(Simulation):
             before = self._write_and_flush()
             self._undo_amid_faults(before)
             self._check_keys()
-            self._undo(before)  # It may find unacknowledged writes on a member that was down before.
+            if (
+                self._mode is Mode.REPLACE
+            ):  # Clients have written some keys again after the first run had replaced them.
+                self._undo(before)
             if (tally := self._undo(before)).written or tally.merged:
                 self._note(f"another run has changed keys: {tally}")
             self._check_keys()
@@ -144,7 +148,10 @@ class UndoSimulation(Simulation):
         assert first.node is not None and first.node.topology.document is not None
         before = first.node.topology.document
         began_ms = self._scheduler.now_ms
-        cluster.ask(first, first.node.flush)
+        first.input(
+            first.node.flush, lambda _: None
+        )  # Its outcome is unknown if the minority has two owners of a slot.
+        self._until(lambda: first.kept_flush.prefixes)
         nemesis.mend()
         self._until(lambda: all(each.kept_flush.prefixes for each in cluster.machines))
         self._flush = Flush(began_ms, self._scheduler.now_ms)
@@ -173,9 +180,11 @@ class UndoSimulation(Simulation):
     # -- the operator
 
     def _undo(self, before: Document, faults: int = 0) -> Tally:
-        """Does what `ringwise undo` does, and begins again if the command dies. Each of the first rounds meets a fault."""
+        """Does what `ringwise undo` does, and goes on when the members that have died are back.
+
+        It begins anew if the command dies. Each of the first rounds meets a fault.
+        """
         cluster = self.cluster
-        rng = self._rng
         slots = [*cluster.nodes[0].bucket.slots]
         left = set(slots)
         tally = Tally()
@@ -194,10 +203,7 @@ class UndoSimulation(Simulation):
                 left.difference_update(order.slots[: progress.slots])
             if stops:
                 left = set(slots)
-            if not left or rng.random() < 0.5 or len(cluster.nodes) < len(cluster.machines) - 1:
-                for machine in cluster.machines:
-                    machine.countdown = None
-                    machine.start()
+            self._start_all()
         if tally.left_out:
             self._note(f"keys are left out: {tally.left_out_keys}")
         return tally
@@ -206,6 +212,7 @@ class UndoSimulation(Simulation):
         self, before: Document, slots: list[int], why_stop: Callable[[], str]
     ) -> dict[Machine, tuple[Order, Progress]]:
         working = {machine.node.id: (machine, machine.node) for machine in self.cluster.machines if machine.node}
+        keepers = [member for member, (machine, _) in working.items() if machine is not self._without_flush]
         for machine, _ in working.values():
             if machine.kept_flush.opened is None:
                 machine.kept_flush.open()
@@ -217,8 +224,8 @@ class UndoSimulation(Simulation):
             copies = MergedCopies(order, member, machine.kept_flush.opened, None)
             orders[machine] = order, node.undo.start(order, copies, why_stop)
 
-        head = FLUSH, before.encode(), before.bucket(0).prefix, [*working]
-        for member, share in share_out(slots, first.topology, working, working).items():
+        head = FLUSH, before.encode(), before.bucket(0).prefix, keepers
+        for member, share in share_out(slots, first.topology, working, keepers).items():
             order = Order(*head, share, self._rng.choice((4, 64)), first.bucket.prefix, self._mode)
             working[member][0].input(begin, member, order)
         return orders
@@ -246,6 +253,7 @@ class UndoSimulation(Simulation):
 
     def _start_all(self) -> None:
         for machine in self.cluster.machines:
+            machine.countdown = None
             machine.start()
 
     # -- clients

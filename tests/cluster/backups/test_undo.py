@@ -114,13 +114,13 @@ def test_a_merge_keeps_both_after_the_run_that_has_named_it(cluster, tmp_path, s
     assert ask("GET", "visits") == "100" and ask("ZCARD", "board") == 5_000
 
 
-def test_an_undo_goes_on_without_a_member_that_dies_and_its_flush_stays_until_it_is_finished(cluster, monkeypatch):
-    def undo_with(fault, code):
+def test_an_undo_stops_for_a_member_that_dies_and_its_flush_stays_until_it_is_finished(cluster, monkeypatch):
+    def undo_with(fault, code, *options):
         """The fault comes when the members have got their orders."""
         faults = [fault]
         with monkeypatch.context() as patch:
             patch.setattr("ringwise.cli.undo_orders.time", Mock(sleep=lambda _: faults and faults.pop()()))
-            result = CliRunner().invoke(cli, ["undo", "--yes", "--port", str(cluster.port)])
+            result = CliRunner().invoke(cli, ["undo", "--yes", *options, "--port", str(cluster.port)])
         assert result.exit_code == code, result.output
         return result.output
 
@@ -137,10 +137,10 @@ def test_an_undo_goes_on_without_a_member_that_dies_and_its_flush_stays_until_it
     until(lambda: all(patiently(partial(has_notes, port)) for port in cluster.ports.values()), "the notes of all")
     undo_with(Mock(side_effect=KeyboardInterrupt), 1)
     assert pins() == {"n1", "n2", "n3"}
-    assert "The undo is unfinished" in undo_with(partial(cluster.kill, 2, 3), 1)
-    cluster.start_again(2, 3)
+    assert "The undo is unfinished" in undo_with(partial(cluster.kill, 2), 1)
+    cluster.start_again(2)
     until(lambda: all(map(takes_writes, cluster.ports.values())), "all to serve")
-    said = undo_with(partial(cluster.kill, 3), 0)
+    said = undo_with(partial(cluster.kill, 3), 0, "--partial")
     assert "n3: " in said and "2,999 keys" in said and pins() == {"n3"}
     assert call(cluster.port, "MGET", "key:0", "key:2999") == [None, value_of(2_999)]
 

@@ -5,7 +5,7 @@
 
 The old copies are merged before anything is written, because an owner that has missed a deletion still has the value.
 
-The node keeps nothing on its disk about an order. If it crashes, the command gives the unfinished slots to other members.
+The node keeps nothing on its disk about an order. If it crashes, a later order has the unfinished slots.
 """
 
 from __future__ import annotations
