@@ -58,7 +58,12 @@ class _AfterLog(Struct):
 
 
 class StepAcceptor(VoteTable):
-    """The Paxos acceptor of this node. It votes on the prepares and accepts of all leaseholders, this node included."""
+    """The Paxos acceptor of this node. It votes on the prepares and accepts of all leaseholders, this node included.
+
+    A *step* is an update, a MULTI or a script on one group of keys. It is *open* from its prepare until it is *settled*,
+    which means that a majority has stored its changes as ordinary records. Changes that are accepted but not yet settled are
+    *pending*.
+    """
 
     def __init__(self, shared: SharedState, granter: Granter, replica: Replica) -> None:
         super().__init__(shared, granter)
@@ -87,7 +92,9 @@ class StepAcceptor(VoteTable):
         self.after_log(logged, any(each.is_synced for each in message.questions))
 
     def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
-        """Returns the vote on another node's prepare or accept. Changes that this vote makes chosen are stored at once."""
+        """Returns the vote on another node's prepare or accept. If this vote completes the majority for an accept, the
+        changes are also stored as ordinary records at once.
+        """
         self._shared.requests += 1
         if isinstance(message, PrepareStep):
             vote = self.vote(link.peer, message)
@@ -270,10 +277,12 @@ class StepAcceptor(VoteTable):
         return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
 
     def _crossing(self, other: GroupVotes) -> bytes:
-        """Returns the ballot of an open step in the group's `other` lane that has to end before a new step begins, or
-        NO_BALLOT.
+        """Returns the ballot of an open step in `other` that has to end before a new step on the group begins, or NO_BALLOT.
+        A group has two lanes of ballots, one for local levels and one for all owners, and `other` is the lane that the new
+        step does not use.
 
-        A step that only reads does no harm. It counts only in a lane that is out of use, where nobody else would end it.
+        An open step that only reads does no harm, and is ignored. The exception is a lane that is no longer in use, because
+        nobody else would end the step there.
         """
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT

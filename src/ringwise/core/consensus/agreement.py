@@ -50,10 +50,13 @@ class Promise(NamedTuple):
 
 
 class Agreement:
-    """One Paxos ballot, which this node proposes for the running steps of a queue. `scope` chooses the lane: that of the
-    local data centre, or that of all owners.
+    """One Paxos ballot, which this node proposes for the running steps of a queue. A step is an update, a MULTI or a script.
+    `scope` says whose majority counts: that of the owners in this data centre, or that of all owners.
 
     `check`, `prepare` and `accept` wait on a fiber. They raise LeaseLost if the steps can begin again, or another Failure.
+
+    A step is *open* at an owner from its prepare until it is *settled*, which means that a majority has stored its changes as
+    ordinary records. Changes that are accepted but not yet settled are *pending*.
     """
 
     def __init__(self, shared: SharedState, rounds: Rounds, queue: KeyQueue, scope: int) -> None:
@@ -107,12 +110,14 @@ class Agreement:
     def prepare(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b""
     ) -> Promise:
-        """Asks a majority to promise the ballot and to compare these keys, and returns what the owners report. It may be
-        repeated with other keys. `promised_by` is an owner that has already answered the same question with its grant.
+        """Asks a majority to promise the ballot and to compare their records of these keys with `checksums`. Returns what the
+        owners report: the keys that differ, and any pending changes. It may be repeated with other keys. `promised_by` is an
+        owner that has already answered the same question when it granted the lease.
 
-        All owners hear of a step that has dropped another step before a majority forgets it. But one owner may have voted
-        before it heard, and another after it forgot. So this node's own state counts as it is now, and changes count as
-        pending only if a second prepare finds them again.
+        If an owner reports pending changes, the prepare is sent a second time, and they count only if it finds them again.
+        The reason is that a later step may have dropped them. All owners hear of that later step before a majority forgets
+        it, but in a single round one owner may have voted before it heard, and another after it forgot. For the same reason,
+        this node's own state counts as it is after the round.
         """
         assert self.phase in (NEW, PREPARING, PROMISED), "after an accept, a ballot reads nothing"
         if self._wait_for_old_votes():
@@ -153,8 +158,9 @@ class Agreement:
     ) -> tuple[Round, PrepareStep]:
         """Sends the prepare, votes on it here, and waits for a majority. Returns the round and the message that was sent.
 
-        A read-only check without grants asks only the chosen owners. If it fails, the steps get a lease, whose request learns
-        to avoid a slow owner.
+        If the round is lost, it raises a Failure. A read-only check that runs without a lease asks only the owners that were
+        chosen for the lease, and raises LeaseLost if they do not answer. The steps then request a real lease, and that
+        request can turn to another owner.
         """
         acceptor = self._acceptor
         lease = self._lease
@@ -272,8 +278,9 @@ class Agreement:
     def _may_ask_new_owners(self) -> bool:
         """Returns whether an accept that a move of the slot has cut short may be repeated at the slot's present owners (T4).
 
-        They have got the votes of the earlier owners (recovery.py). But no other node knows all ballots that were forgotten,
-        so this node must still store the slot, unless no owner is new.
+        The present owners have received the ballots that the earlier owners remembered (recovery.py), but not those that were
+        forgotten, which only an earlier owner still rules out. So this node must still be an owner, unless the move has added
+        no new owner.
         """
         topology = self._shared.topology
         writers = topology.sets[topology.owner_set[self._queue.slot]].writers

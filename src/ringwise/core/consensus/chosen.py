@@ -47,7 +47,11 @@ def _merged(local: bytes, present: bytes | None, after: bytes) -> bytes:
 
 
 class ChosenChanges(NodeProtocol):
-    """Writes the results of steps as ordinary records, to this node and to the other owners."""
+    """Writes the results of steps as ordinary records, to this node and to the other owners.
+
+    A step is an update, a MULTI or a script. Its changes are *chosen* once a majority of the owners has accepted them by
+    Paxos.
+    """
 
     def __init__(
         self,
@@ -72,15 +76,16 @@ class ChosenChanges(NodeProtocol):
         is_chosen: bool = True,
         are_own: bool = False,
     ) -> bool:
-        """Begins to write the changes of some keys of one group in one frame. Each key is a sink, and gets the outcome of its
-        write.
+        """Begins to write the changes of some keys of one group, in one frame. Each change names a key object, which is the
+        sink that gets the outcome of its write.
 
-        Returns False if no write has begun. Then only one of the keys has got a failure, or `again` will be called.
+        Returns False if no write has begun. Then either one of the key objects has been told the failure, or `again` will be
+        called for another try.
 
-        `stored_at` is an owner that has the changes already, or b"". Plain SETs since `since_ms` that the changes hide are
-        written again (R11). Without `is_chosen`, the write may still be refused for lack of room. `are_own` says that the
-        steps have used only this node's records, and no pending change, so an unchanged record needs no check for incoming
-        data.
+        `stored_at` is an owner that has the changes already, or b"". A plain SET that has arrived since `since_ms`, and that
+        the changes would hide, is written again (R11). Unless `is_chosen` is set, the write may still be refused for lack of
+        room. `are_own` says that the steps have used only this node's records, and no earlier leaseholder's pending change. A
+        key whose record has not changed since then skips the checks for data from other nodes.
         """
         # hot path
         merged = []

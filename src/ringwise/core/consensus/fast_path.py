@@ -46,7 +46,9 @@ FRAME_STEPS_MAX = 250
 
 
 class _Proposal(Struct, Sink, eq=False):
-    """The change that the running steps of a queue have made. As a sink, it hears only that its write would be refused."""
+    """The change that the running steps of a queue have made. It also serves as the sink of the check whether the change
+    could be written now, and so gets the failure if it could not.
+    """
 
     queue: KeyQueue
     prepare: Prepare
@@ -66,7 +68,10 @@ class _Proposal(Struct, Sink, eq=False):
 
 
 class FastPath(NodeProtocol):
-    """Runs steps on one key under the promise that came with the lease, and has the owners accept their change."""
+    """Runs steps (updates, MULTIs or scripts) on one key, and has the owners accept their change by Paxos. It needs no
+    prepare, because the other owner has sent its promise with the grant of the lease. Anything unusual is handed to a
+    *proposer* (proposer.py), which runs the full protocol.
+    """
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, short_cut: ShortCut) -> None:
         super().__init__(shared)
@@ -144,8 +149,9 @@ class FastPath(NodeProtocol):
             self._accept_here(proposal)
 
     def _is_first_run(self, queue: KeyQueue, receipt: bytes) -> bool:
-        """Returns whether the only running step has the receipt with this row key, and this node has not stored that receipt.
-        The other owner has said the same with its promise, so the step has not run before (R19).
+        """Returns whether the queue runs a single step, `receipt` is the row key of that step's receipt, and this node has
+        nothing stored under it. A receipt is the stored reply that shows that a forwarded step has run. The other owner has
+        reported with its promise that it has none either, so True means that the step has not run before (R19).
         """
         # hot path
         step = queue.running[0].step

@@ -145,8 +145,9 @@ class Inquiry(NodeProtocol):
         return verdict
 
     def _is_worth_waiting(self) -> bool:
-        """Returns whether to keep asking, because a client of this node waits for a deciding step, and a majority may still
-        answer in time. For a forwarded step, its sender does the waiting (R19).
+        """Returns whether to keep asking for the outcome. That needs a step that uses Paxos and comes from a client of this
+        node, and a majority that may still answer in time. A forwarded step does not count, because the node that has sent it
+        asks again by itself (R19).
         """
         own = next((each for each in self._steps if each.decides and not each.sink.is_forwarded()), None)
         return own is not None and may_learn_outcome(self._shared, self._slot, self._level, own.arrived_ms)
@@ -171,11 +172,12 @@ class Inquiry(NodeProtocol):
                 each.refuse(self._failure)
 
     def _deliver(self, waiting: Waiting) -> None:
-        """Sends a step the reply that its sink has held back, if this node's record shows the change. Otherwise it fails the
-        step.
+        """Sends the reply that a step's sink has held back, if this node's record shows that the step's change has taken
+        effect. Otherwise it fails the step.
 
-        By now, a later step has finished or dropped an undecided change (R12). For a fenced write, the record must be
-        unchanged, because another update may have run beside it (R11).
+        A change that was proposed by Paxos has been finished or dropped by a later step by now, so its dot in the record
+        decides (R12). After a write without Paxos, the record must still be exactly the written one, because another update
+        may have run at the same time (R11).
         """
         if self._undecided is not None:
             record = self._store.find(self._slot, self._undecided.row_key)

@@ -15,10 +15,11 @@ _SYNCED, _UNSYNCED = b"s", b"-"
 
 
 class Placement(NamedTuple):
-    """Names a staged copy (V11) on which the decision of a transaction depends.
+    """Names the large copy (V11), as of a COPY or RENAME, on which the decision of a transaction depends.
 
-    A restart loses a staged copy, so no intent can promise it. Its participant is stored when all others are prepared, and
-    the transaction commits if that has happened (the *last agent* of Samaras et al. 1993).
+    The owners keep such a copy aside until it is stored under its key, and a restart loses it. So they cannot promise to
+    store it after the decision. Instead, it is stored once all other participants are prepared, and the transaction commits
+    if that has succeeded (the *last agent* of Samaras et al. 1993).
     """
 
     actor: bytes  # of the copy

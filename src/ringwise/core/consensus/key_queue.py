@@ -103,7 +103,9 @@ End: TypeAlias = Callable[[Ending], None]
 
 
 class KeyQueue(Struct, eq=False):
-    """The steps of this node on one key or group."""
+    """The steps (updates, MULTIs or scripts) that this node has to run on one key or group of keys. Those in `running` share
+    the present attempt under the lease, and those in `waiting` come later.
+    """
 
     key: bytes  # For a group, this is its name.
     slot: int
@@ -189,7 +191,8 @@ class KeyQueue(Struct, eq=False):
 
     def note_fallback(self) -> None:
         """Tells the sinks of the running steps that a fallback node has counted towards their quorum. If a script is among
-        them, the queue is marked as wide, because a script learns of a fallback node only from a proposer.
+        the steps, it also sets `is_wide`, so that they run in a proposer (proposer.py). Only there can a script learn of the
+        fallback node.
         """
         self.is_wide |= self.may_widen()
         for each in self.running:
@@ -209,8 +212,8 @@ class KeyQueue(Struct, eq=False):
     # -- what the running steps need
 
     def must_agree(self) -> bool:
-        """Returns whether the running steps need Paxos: one of them is a deciding step, and their level uses a majority. A
-        lone owner needs no agreement.
+        """Returns whether the running steps need Paxos: their level uses a majority, and one of them is a deciding step,
+        whose write must not merge with a concurrent one. A lone owner needs no agreement.
         """
         lease = self.lease
         return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)

@@ -40,8 +40,8 @@ class LeasedKey(Sink):
         self.all_answered = asks_all  # type: ignore[misc]
 
     def note_evicted_write(self) -> None:
-        """Notes that this record may be outdated, because an owner has evicted a write that another owner has missed (S7). It
-        also rules out the second read, which could not find that write either.
+        """Notes that this record may be outdated, because an owner has evicted a write that another owner has missed (S7).
+        The key will then not be read a second time at all owners, because no owner has that write any more.
         """
         self.is_remnant = True  # type: ignore[misc]
         self.all_answered = bool(self.all_answered)  # type: ignore[misc]

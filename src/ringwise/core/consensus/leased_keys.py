@@ -61,8 +61,9 @@ class _HintQuestion(Request):
 
 
 class LeasedKeys(NodeProtocol):
-    """Reads leased keys and makes their working copies, for fenced and agreed steps alike. It also holds the protocols that
-    steps use, such as leases, fences and rounds.
+    """Reads the keys whose lease this node holds, and makes the working copies on which steps (updates, MULTIs or scripts)
+    run. It serves the steps that the owners agree on by Paxos, and those that rely on the lease alone. It also holds the
+    protocols that steps use, such as leases, fences and rounds.
     """
 
     delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
@@ -104,7 +105,7 @@ class LeasedKeys(NodeProtocol):
     @property
     def is_quiescent(self) -> bool:
         """Returns whether no proposer holds a record that it has read from other owners. Tombstones are not collected until
-        then, because a proposer can keep such a record through several more reads (V8).
+        then, because the proposer may write that record back much later, which would revive a deleted value (V8).
         """
         return not self.holding
 
@@ -164,8 +165,11 @@ class LeasedKeys(NodeProtocol):
         return replicas.needed(lease.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
 
     def may_check(self, queue: KeyQueue) -> bool:
-        """Returns whether the queue's steps may try a read-only check instead of a prepare (R12). That needs enough chosen
-        owners for the level, a slot that is not moving, no open step, and no ballot under way or required.
+        """Returns whether the queue's steps may try a read-only check, in which the owners compare checksums and promise
+        nothing, instead of a Paxos prepare (R12).
+
+        The owners chosen for the lease must be enough for the level's reads, and its writes must need no others. The slot
+        must not be moving, no earlier step may be open, and no ballot may be under way or required.
         """
         lease = queue.lease
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -254,10 +258,11 @@ class LeasedKeys(NodeProtocol):
         return stamp
 
     def with_tombstone(self, working_copy: WorkingCopy) -> bytes:
-        """Returns the record of a working copy, with a tombstone if its key may have been evicted (S7).
+        """Returns the record of a working copy. If the key may have been evicted and the record has no plain value or
+        tombstone, it adds a tombstone (S7).
 
-        The tombstone replaces the copy that another owner may have, but no newer key. So old members and increments do not
-        join a key that has begun anew.
+        That tombstone deletes an old copy that another owner may still have, but nothing that was written later. So old
+        members and increments do not merge into a key that has begun anew.
         """
         record = working_copy.whole()
         if working_copy.evicted_stamp is None or (record and versions.newest(record) is not None):

@@ -15,7 +15,8 @@ def certain_ms(now: TurnClock, state: bytes) -> int:
     """Returns the wall time by which to judge the expiry of a linearizable state: a time that the members' clocks have all
     reached.
 
-    Unlike `now.slowest_ms`, it allows for a slow clock that was set right only if that clock may have computed this expiry.
+    A member's clock may have been slow, and have been corrected since. `now.slowest_ms` always subtracts that former lag.
+    This function subtracts it only if the expiry was set before the correction, or if fields of a hash expire.
     """
     if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
         return max(now.slowest_ms, agreed_time(expiring.others))

@@ -45,7 +45,8 @@ class Reads(Protocol):
 
 
 class LinearizableKeys(NodeProtocol):
-    """Serves plain reads and writes of linearizable keys.
+    """Serves plain reads and writes of linearizable keys. Each write runs as an *agreed step*: an update under the key's
+    lease, whose change the owners accept by Paxos.
 
     The coordinators of reads, writes and steps need this object, and it needs them. So the node sets `get` and `run`
     afterwards.
@@ -115,8 +116,8 @@ class LinearizableKeys(NodeProtocol):
             self.get(key, SYNCED, read, index, bucket, about, ordered)
 
     def tries_again(self, slot: int, level: Level, began_ms: float, read: Work) -> bool:
-        """Schedules `read` for another try if there is time left and a majority is up, and returns whether it did. An owner
-        that the read needs may still be fetching a large collection (V4).
+        """Schedules `read` for another try if there is time left and a majority is up, and returns whether it did. Another
+        try can succeed, because an owner that the read needs may still have been fetching a large collection (V4).
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._timeout_ms

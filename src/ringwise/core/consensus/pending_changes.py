@@ -27,10 +27,11 @@ class Unmerged(NamedTuple):
 
 
 def merge_pending(working_copies: WorkingCopies, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
-    """Merges an earlier leaseholder's pending changes into the working copies, and returns those that need further work. It
-    may pause.
+    """Merges the `changes` that an earlier leaseholder has proposed, but may not have stored, into the working copies.
+    Returns the keys that need further work, such as a large collection that has to be fetched. It may pause.
 
-    An absent key gets no change with a stamp up to `evicted_upto`, because it may have been stored and evicted already (S7).
+    A change of an absent key is skipped if its stamp is at most `evicted_upto`, because the change may have been stored and
+    then evicted (S7).
     """
     chunk = decode_chunk(changes)
     unmerged = Unmerged({}, {}, set())

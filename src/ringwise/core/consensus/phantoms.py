@@ -53,8 +53,9 @@ class Phantoms:
             watch.note(row_keys)
 
     def keeps_back(self, name: bytes, now_ms: float) -> bool:
-        """Returns whether an agreed step on this group has to wait, because a transaction that lists the keys of its bucket
-        is catching up. The wait only helps that transaction to finish, and correctness does not depend on it.
+        """Returns whether a Paxos step on the group `name` has to wait, because a transaction that runs KEYS or SCAN on the
+        group's bucket keeps finding new keys, and has been given a short time without other steps. The wait only helps that
+        transaction to finish, and correctness does not depend on it.
         """
         return any(now_ms < each.exclusive_until_ms and name.startswith(each.prefix) for each in self.watches.values())
 

@@ -64,7 +64,9 @@ EarlierRun: TypeAlias = tuple[bytes, bytes, WorkingCopy]
 
 
 class Proposers:
-    """Starts the proposers of a node. They use `run` for steps of their own, and for those that begin anew."""
+    """Starts the proposers of a node, which run steps on a group of keys and have the owners agree on them by Paxos. A
+    proposer calls `run` to queue a further step that it needs, or to queue a postponed step again.
+    """
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, run: Run, resolve: Resolve) -> None:
         self.shared = shared
@@ -86,7 +88,13 @@ class Proposers:
 
 
 class Proposer:
-    """Proposes the running steps of one queue, whose lease this node has."""
+    """Runs the current steps (updates, MULTIs or scripts) of one queue, whose lease this node holds, and proposes their
+    changes by Paxos.
+
+    A *run* executes the steps on working copies, and has no effect. The owners then compare the keys that the run has used,
+    and the steps run again if one differs. A *survey* sorts those keys by what they still need, such as a read or a
+    comparison.
+    """
 
     _agreement: Agreement | None = None
     _writes: WriteSet | None = None  # It is set once the changes are proposed.
@@ -228,7 +236,9 @@ class Proposer:
     def _needs_promise(self, survey: Survey) -> bool:
         """Returns whether the run needs a prepare, or a further one.
 
-        An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open.
+        Steps that use only the key after which the lease is named need none, because the lease is confirmed after their write
+        (R11). They do need one if their write must not merge with a concurrent write, if an earlier step is still open, or if
+        no owner has granted the lease.
         """
         reads = self.reads
         agreement = self._agreement
@@ -311,8 +321,9 @@ class Proposer:
         """Returns whether a read-only check could replace the prepare, for steps that have used these keys and changed
         nothing.
 
-        It cannot for a step that asks whether a staged copy was stored, because only a ballot keeps that copy from taking
-        effect later (R17).
+        It cannot if a key has expired, may have been evicted, or has versions from other owners, nor if
+        `LeasedKeys.may_check` forbids it. Nor can it for a step that asks whether a large copy was stored, because only a
+        ballot keeps that copy from being stored later (R17).
         """
         reads = self.reads
         if HAS_PLACED in map(_name_of_step, self._queue.running):
@@ -334,8 +345,9 @@ class Proposer:
     # -- what earlier leaseholders have left
 
     def _drop_if_aborted(self, pending: bytes) -> None:
-        """Drops the pending changes if they are the intent of a transaction that has not committed (R17). It does not wait
-        for that transaction's coordinator. Raises Busy if the decision cannot be reached.
+        """Drops the `pending` changes of an earlier leaseholder if they are the prepared changes of a transaction that has
+        not committed (R17). It does not wait for that transaction's coordinator, but proposes an abort if there is no
+        decision yet. Raises Busy if the decision cannot be reached.
         """
         if (intent := intent_in(pending)) is None:
             return
@@ -346,11 +358,11 @@ class Proposer:
             raise Busy(NOT_DECIDED, Cause.UNDECIDED) from None
 
     def _end_other_lane(self, agreement: Agreement) -> None:
-        """Switches this proposer to the group's other lane of ballots, local or global, to finish or drop the step that is
-        open there.
+        """Switches this proposer to the group's other lane, to finish or drop the step that is open there. A group has two
+        lanes of ballots: one for local levels, and one for all owners.
 
-        That needs a majority of the other lane. Without one, steps at a sloppy level go on and merge, and other steps get
-        Busy.
+        If no majority of the other lane is up, it raises Busy. At a sloppy level it does nothing instead, and the changes of
+        the two lanes merge later.
         """
         level = STRONG if agreement.scope == LOCAL else LOCAL_STRONG
         if agreement.is_majority_up(level.read_scope):
@@ -460,10 +472,11 @@ class Proposer:
         return Ending(failure, writes.written if writes else b"", undecided, self._agreement is None)
 
     def _put_off(self, last: Waiting, unstaged: Unstaged) -> None:
-        """Postpones the last running step, which needs a large copy that is not staged yet (V11).
+        """Postpones the last running step, which needs a large copy that the owners of the target have not received yet
+        (V11).
 
-        For its first copy, the step leaves the queue until that is staged, so that other steps go on. For a further copy, it
-        becomes the first step of the next lease.
+        If that is the step's first copy, the step leaves the queue until the owners have the copy, so that other steps go on.
+        Otherwise it becomes the first step of the next lease.
         """
         queue = self._queue
         if unstaged.is_first:

@@ -64,7 +64,11 @@ class Survey(Struct, eq=False):
 
 
 class ReadSet(WorkingCopies):
-    """The working copies and the outcomes of the last run, and the keys that any run has used."""
+    """Runs a proposer's steps (updates, MULTIs or scripts), and reads the keys that they use.
+
+    A *run* executes all the steps once on working copies, and has no effect. It is repeated if a key turns out to differ at
+    other owners. This object keeps the working copies and the outcomes of the last run, and the keys that any run has used.
+    """
 
     # Python finds only 30 attributes quickly without slots.
     __slots__ = (
@@ -296,7 +300,8 @@ class ReadSet(WorkingCopies):
 
     def _has_run_abandoned_step(self) -> bool:
         """Returns whether a step that has succeeded in this run has been given up by its client. If the run has waited, such
-        a step may have read that client's next write, so another run has to refuse it (R22).
+        a step may have seen that client's next write, and would take effect after it. So the steps have to run again, and
+        that step is then refused (R22).
         """
         ran = zip(self._queue.running, self.outcomes, strict=False)
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
@@ -323,8 +328,8 @@ class ReadSet(WorkingCopies):
     def outdate(self, runs_fewer: bool = False) -> None:
         """Notes that the steps have to run again. With `runs_fewer`, the second half of them goes back into the queue.
 
-        That is for a key that has changed during a pause of the run, as it could in every run. Fewer steps need no pause, or
-        count as a long step.
+        The caller sets `runs_fewer` if a key has changed while the run was paused, because that could happen again in every
+        run. With fewer steps, the run either needs no pause, or is down to one long step (B6).
         """
         self.is_outdated = True
         if runs_fewer and not self.pending:
@@ -345,7 +350,7 @@ class ReadSet(WorkingCopies):
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
         """Runs one step, and returns its outcome or its failure. Returns None if the step has to run again later, at the
-        linearizable level or after a large copy.
+        linearizable level or once the owners have received a large copy that it needs.
 
         A step on one key needs no undo, so successive increments or pushes still become one change (B5).
         """
@@ -449,8 +454,9 @@ class ReadSet(WorkingCopies):
     def _still_counts(self, used_key: UsedKey, record: bytes | None) -> bool:
         """Returns whether the last run is still valid for a key whose record at this node is now `record`.
 
-        It is if the record is unchanged. In a step on very many keys, which would never find all of them unchanged, it also
-        is if the key was only read. A SET that the step has not seen counts as later (R11).
+        It is if the record is unchanged. If the run has used very many keys, it would never find all of them unchanged. So it
+        then stays valid for a changed key that it has only read, and the SET that has changed the key counts as later than
+        the steps (R11).
         """
         working_copy = self.working_copies[used_key.key]
         is_only_read = working_copy.record is used_key.record and working_copy.evicted_stamp is None
@@ -460,7 +466,8 @@ class ReadSet(WorkingCopies):
 
     def _is_to_share(self, used_key: UsedKey) -> bool:
         """Returns whether the key is a large string that the run has changed, and whose old record has not been sent to W
-        owners yet. Owners that lack some patches get these first, so that the step's change needs only its own patch (V3).
+        owners yet. Sending the old record first lets the run's change travel as a small patch, instead of the whole string
+        (V3).
         """
         if used_key.shared is not None or type(used_key.record) is not LargeString:
             return False

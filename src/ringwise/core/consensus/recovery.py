@@ -49,9 +49,12 @@ _Notices: TypeAlias = defaultdict[NodeId, list[_Notice]]  # by owner
 
 
 class Settling(NodeProtocol):
-    """Finishes and forgets the steps of idle groups. Its jobs send only ballots, so they hold no record (V8).
+    """Cleans up the Paxos state that steps (updates, MULTIs or scripts) have left on idle groups of keys at this owner.
 
-    `finish` runs an empty step on the group of a key.
+    A step is *open* from its prepare until it is *settled*, which means that a majority has stored its changes as ordinary
+    records. This class ends an open step by calling `finish`, which runs an empty step on the group of a key, and later
+    forgets the settled ballots. Its jobs send only ballots and no records, so tombstone collection need not wait for them
+    (V8).
     """
 
     def __init__(
@@ -107,7 +110,8 @@ class Settling(NodeProtocol):
 
     def _check_joint_votes(self) -> bool:
         """Forgets the joint votes that were settled long enough ago, and splits one that has been open and idle for a request
-        timeout into a vote for each group. Returns whether more work may be left.
+        timeout into a vote for each group. Returns whether more work may be left. A joint vote is one vote that covers
+        several groups of a transaction.
         """
         acceptor = self._acceptor
         now_ms = self._now.now_ms
@@ -123,8 +127,8 @@ class Settling(NodeProtocol):
         return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
-        """Removes settled changes from some old rows of votes, even in groups that are never idle. Returns whether more rows
-        may be left.
+        """Logs some old votes again without their settled changes, even in groups that are never idle. Returns whether more
+        such votes may be left.
         """
         acceptor = self._acceptor
         old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
@@ -215,9 +219,9 @@ class Settling(NodeProtocol):
     # -- moves
 
     def holds_up(self, peer: NodeId) -> bool:
-        """Returns whether this node must not list its keys for a peer yet (T4). That holds while leases or steps from before
-        a change of owners are open here, or while the peer is a new owner that lacks this node's ballots. In the second case,
-        it starts to send them.
+        """Returns whether this node must still refuse to list its keys for a peer that wants to repair or copy them (T4).
+        That holds while leases or steps from before a change of owners are open here, or while the peer is a new owner that
+        lacks this node's ballots. In the second case, it starts to send them.
         """
         acceptor = self._acceptor
         topology = self._topology

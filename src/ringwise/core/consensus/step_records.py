@@ -73,8 +73,9 @@ def encode_if_whole(record: bytes, after: bytes) -> None:
 
 
 def first_expiry_ms(life: Lifetime) -> int:
-    """Returns the earliest time at which the key or one of its fields expires, or NEVER. After that time, a read needs a
-    ballot, which alone rules out that a late leaseholder has extended the expiry in time.
+    """Returns the earliest time at which the key or one of its fields expires, or NEVER. After that time, even a step that
+    only reads needs a Paxos ballot. An earlier leaseholder may have extended the expiry in time, and only a ballot keeps that
+    change from taking effect after the read.
     """
     return min(life.ends_ms or NEVER, life.fields_ms)
 

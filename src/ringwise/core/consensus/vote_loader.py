@@ -27,7 +27,9 @@ GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
 class VoteLoader(NodeProtocol):
     """Loads this node's logged votes after a start, and calls `then` at the end.
 
-    `restore` gets each lane, its vote and the checksum of its row. It may get a later vote of the same lane afterwards.
+    A vote is what this node has promised and accepted in one *lane*, which is the series of Paxos ballots of one group of
+    keys, at local levels or among all owners. `restore` gets each lane, its vote and the checksum of the row that stores the
+    vote. It may get a later vote of the same lane afterwards.
     """
 
     def __init__(

@@ -51,7 +51,9 @@ SETTLED, PROMISED, ACCEPTED = Standing
 
 
 class GroupVotes(Struct, eq=False, gc=False):
-    """What an owner knows of the last steps in one lane of a group."""
+    """What an owner has promised and accepted in one lane of a group of keys. A *lane* is a series of Paxos ballots: a group
+    has one for local levels, and one for all owners.
+    """
 
     name: bytes  # its row key
     lane: bytes
@@ -108,7 +110,13 @@ class _AllNames:
 
 
 class VoteTable(NodeProtocol):
-    """The part of `StepAcceptor` that remembers and logs its votes."""
+    """The part of `StepAcceptor` that remembers and logs its Paxos promises and accepts, for each group of keys.
+
+    A *step* is an update, a MULTI or a script. It is *open* from its prepare until it is *settled*, which means that a
+    majority has stored its changes as ordinary records. Changes that are accepted but not yet settled are *pending*. A group
+    has two *lanes* of ballots: one for local levels, and one for all owners. A *joint vote* covers several groups of a
+    transaction, and the *intents* of a transaction are its prepared changes.
+    """
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
         super().__init__(shared)
@@ -278,8 +286,9 @@ class VoteTable(NodeProtocol):
     # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
-        """Returns whether this node could promise the ballot for a group, and would have nothing to report. That needs a
-        group without an open step or a local lane. If `settled` is given, no later ballot may have been accepted.
+        """Returns whether this node could promise the ballot for a group, and would have nothing to report. The group must
+        have no open step, and no votes in its lane for local levels. If `settled` is given, this node must not have accepted
+        a later ballot than that.
         """
         # hot path
         if name in self.granter.open_groups or name + LOCAL_LANE in self.groups:

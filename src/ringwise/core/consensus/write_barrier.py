@@ -51,8 +51,11 @@ class _Question:
 
 
 class WriteBarriers(NodeProtocol):
-    """Sends the write barriers of this node, and answers those of others. `floors` has, by slot, the stamp that forwarded
-    writes have to exceed.
+    """Sends the write barriers of this node, and answers those of others.
+
+    By a write barrier, which precedes an update, the other owners confirm that this node has all their earlier plain SETs in
+    some slots, and that their later ones will get greater stamps (R11). `floors` has, by slot, the stamp that forwarded
+    writes therefore have to exceed.
     """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
@@ -131,8 +134,8 @@ class WriteBarriers(NodeProtocol):
 
     def _switch(self) -> float:
         """Turns write barriers on or off, and returns when to check again. They are on with several data centres, and while a
-        member is down. They stay on for `update_lag_ms` after that, as long as an update's stamp could lie below a write that
-        it has not seen.
+        member is down. They stay on for `update_lag_ms` after all members are back, because an update's stamp lags that far
+        behind the clock, and could lie below a write from the outage.
         """
         topology = self._topology
         now_ms = self._now.now_ms

@@ -22,7 +22,9 @@ from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
 
 
 class WriteSet:
-    """The changes of the last run. Its methods may wait, and raise a Failure."""
+    """The changes that the last run of a proposer's steps has made to its working copies. They are first encoded for the
+    Paxos accept, and then written as ordinary records. The methods may wait, and raise a Failure.
+    """
 
     may_take_effect = False  # So a failure leaves the outcome unknown.
     is_writing = False  # The changes are chosen, or their write has begun.

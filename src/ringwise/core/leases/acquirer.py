@@ -62,7 +62,12 @@ _Choice: TypeAlias = tuple[Sequence[NodeId], bool, bool, bool]
 
 
 class Lease:
-    """This node's lease of one key or group. It can be acquired again after each release. Only this file changes it."""
+    """This node's lease of one key or group, which lets it run steps (updates, MULTIs or scripts) there while other nodes
+    wait. It can be acquired again after each release. Only this file changes it.
+
+    The lease is held when a majority of the owners has granted it. Each grant carries the checksum of that owner's record, so
+    equal checksums can replace a read of the key.
+    """
 
     # A Struct would take five times as long to set a field.
     __slots__ = (
@@ -124,15 +129,15 @@ class Lease:
     # -- for its steps
 
     def note_arrival(self) -> None:
-        """Notes that another step waits for this lease. If an owner has been asked already, its checksum may miss a write
-        that the new step has to see, so the key will be read anew.
+        """Notes that another step has begun to wait for this lease. If another owner has been asked already, the checksum in
+        its grant may be older than a write that the new step has to see. Then the grants no longer replace a read of the key.
         """
         if None not in self.told and (self.told or (self.request is not None and self.request.id)):
             self.told += (None,)
 
     def forgo_grants(self) -> bool:
-        """Notes that the steps will run without asking the chosen owners for grants. Returns whether a read-only check at
-        those owners would be enough to count as a read at the lease's level.
+        """Notes that the steps will run without asking the chosen owners for grants. Returns whether a read-only check, in
+        which those owners only compare checksums, would satisfy the read quorum of the lease's level.
         """
         is_read = self.is_exact and not self.told
         self.told = (None,)
@@ -192,7 +197,7 @@ class Lease:
         """Notes that an owner has acknowledged a write. If that owner granted the lease before the write was sent, this
         decides `is_confirmed`: the lease has lasted if the owner's `term` is still that of the grant.
 
-        An owner raises its term whenever one of its grants to another node ends early.
+        The term is a counter that an owner raises whenever one of its grants to another node ends early.
         """
         # hot path
         if self.is_confirmed is None:
@@ -218,7 +223,9 @@ class Lease:
             then()
 
     def is_safe(self) -> bool:
-        """Returns whether the lease is known to have lasted through the write, so that the fence need not ask any owner."""
+        """Returns whether the lease is known to have lasted until the write was stored, so that no owner has to be asked to
+        confirm that (fence.py).
+        """
         return (self.is_confirmed or len(self.owners) == 1) and not self.has_lapsed
 
 
@@ -263,7 +270,11 @@ def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[N
 
 
 class Leases(NodeProtocol):
-    """Acquires, renews and releases the leases of this node."""
+    """Acquires, renews and releases the leases of this node.
+
+    A lease lets one node at a time update a key or a group of keys. The node asks a majority of the owners for it, one after
+    another. A lease is *pending* until all of those have granted it.
+    """
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
         super().__init__(shared)
@@ -451,7 +462,9 @@ class Leases(NodeProtocol):
                 request.released[row_key] = written
 
     def tell_settled(self, step: SettledStep, owners: Sequence[NodeId]) -> None:
-        """Queues a notice for the other `owners` that a step is settled. It is sent just before the releases of this turn."""
+        """Queues a notice for the other `owners` that the Paxos ballot in `step` is settled, so that they can drop its
+        pending changes. The notice is sent just before the releases of this turn.
+        """
         # hot path
         for owner in owners:
             if owner != self._me:
@@ -586,8 +599,9 @@ class Leases(NodeProtocol):
         """Renews or restarts the leases that have been pending for half a request timeout, before their first grants expire.
         Returns when to run next, or infinity.
 
-        A lease in the queue of an owner is asked for again. One that has lapsed, or whose owner is silent, begins anew. A
-        slow node waits longer (B3), unless another node has granted the lease already.
+        A lease that waits in an owner's queue is asked for again, and keeps its place. A lease that has lost a grant, or
+        whose owner is silent, begins anew. If this node is slow (B3), it waits longer before it does either, but only for a
+        lease that no other node has granted yet.
         """
         now_ms = self._now.now_ms
         half_ms = self._config.request_timeout_ms / 2

@@ -38,7 +38,11 @@ class _Write(NamedTuple):
 
 
 class Fences(NodeProtocol):
-    """Finds out whether the leases of this node have outlasted their writes."""
+    """Finds out whether the leases of this node have outlasted their writes.
+
+    This check is the *fence* of a key (R11). A lease that has ended early may have let another node update the key at the
+    same time, so the client must not be told that the write has succeeded.
+    """
 
     def __init__(self, shared: SharedState, polls: Polls, local: Granter) -> None:
         super().__init__(shared)

@@ -90,7 +90,12 @@ class _Remote:
 
 
 class Granter(NodeProtocol):
-    """Grants the leases of the keys that this node owns, and queues the coordinators that wait for them."""
+    """Grants the leases of the keys that this node owns, and queues the coordinators that wait for them.
+
+    A lease lets one node at a time update a key or a group of keys. A plain SET needs no lease, so the granter also remembers
+    the SETs that arrive while their key is leased. The granter's *term* is a counter that rises whenever a grant to another
+    node ends without a release.
+    """
 
     votes: Votes
     on_hidden_set: Callable[[int, bytes, bytes, bytes], None]  # gets slot, row key, the SET, and what has hidden it
@@ -190,7 +195,7 @@ class Granter(NodeProtocol):
 
     def has_older(self) -> bool:
         """Returns whether any lease here was granted before the owners of its slot last changed. A new owner must not copy
-        keys until such leases have ended (T4).
+        keys until such leases have ended, because their holders may still write (T4).
         """
         changed = self._topology.changed
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._leaseholders.values())
@@ -402,8 +407,9 @@ class Granter(NodeProtocol):
                 self._tell_now(asker, checksums)
 
     def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
-        """Sends grants with these checksums. If one of the leases has ended meanwhile, the message has the term 0, so that no
-        acknowledgement of a write can confirm them.
+        """Sends grants with these checksums. If one of the leases has ended meanwhile, the message has the term 0, which
+        never equals the term in the acknowledgement of a write. So the asker cannot conclude from an acknowledgement that its
+        leases have lasted.
         """
         holds_all = all(
             row_key in self._leaseholders and self._leaseholders[row_key][0] is asker for row_key in checksums
@@ -456,10 +462,10 @@ class Granter(NodeProtocol):
         self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
-        """Ends the leases that were not renewed for a request timeout, and forgets doubts and plain SETs of that age. Returns
-        when the next entry is due.
+        """Ends the leases that were not renewed for a request timeout. It also forgets, after the same time, that a key was
+        in doubt or has had a plain SET. Returns when the next of these entries expires.
 
-        All three tables have the same timeout. So while the timer is set, a new entry is never due before it.
+        All entries have the same timeout. So a new entry never expires before the timer that is already set.
         """
         late_ms = self._now.now_ms - self._timeout_ms
         if self._leaseholders:
@@ -483,18 +489,18 @@ class Granter(NodeProtocol):
         return min(times_ms) + self._timeout_ms
 
     def _renewed_ms(self, name: bytes) -> float:
-        """Returns the time from which the timeout of a lease counts.
+        """Returns the time from which the timeout of a lease counts, which is normally that of its last renewal.
 
-        A long step in the slot renews a mutex, whose holder may be waiting for that step (B6). It does not renew the lease of
-        a key, because the long step may be waiting for that lease.
+        A mutex (mutex.py) also counts as renewed while a long-running step keeps its slot busy, because its holder may be
+        waiting for that step (B6). The lease of a key does not, because the long-running step may be waiting for that lease.
         """
         _, slot, at_ms = self._leaseholders[name]
         is_mutex = len(name) > KEY_AT and not key_of(name)
         return self._long_steps.since_ms(slot, at_ms) if is_mutex else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
-        """Ends these leases without a release, and tells their holders. Their keys are in doubt then, because a write may
-        still come.
+        """Ends these leases without a release, and tells their holders. Later grants report the checksums of those keys as
+        UNKNOWN, because the write of a former holder may still arrive.
         """
         for row_key, leaseholder in held:
             if self._leaseholders.get(row_key) is leaseholder:

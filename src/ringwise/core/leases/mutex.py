@@ -22,7 +22,11 @@ Start: TypeAlias = Callable[[Callable[[], None]], None]
 
 
 class Mutexes:
-    """The commands of this node that wait for a mutex, or hold one."""
+    """The commands of this node that wait for a mutex, or hold one.
+
+    A mutex is a lease on a name that is derived from a key. It lets commands that take several steps, such as two RENAMEs of
+    one source, exclude each other, while the key itself can still be updated.
+    """
 
     def __init__(self, me: NodeId, leases: Leases) -> None:
         self.me = me

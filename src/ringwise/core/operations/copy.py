@@ -148,8 +148,9 @@ def read_context(record: bytes) -> bytes:
 
 
 def forget(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes from the source of a RENAME the versions that `context` has seen, and keeps later ones. It writes a tombstone,
-    or a member tombstone if a tombstone would hide a later value.
+    """Deletes from the source of a RENAME the versions that `context` has seen, and keeps later ones. It normally writes a
+    tombstone. If that would hide a later value, it writes a member tombstone instead, which replaces the same versions but
+    does not mark the key as deleted.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     siblings = versions.living_versions(working_copy.record)
@@ -166,8 +167,9 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def move_out(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes from the source of a RENAME the versions that `context` has seen. If there are later increments, it deletes
-    everything, and the caller copies the record from before this step. Raises OverLimit if the record is too large for that.
+    """Deletes from the source of a RENAME the versions that `context` has seen. If the key has been incremented since, it
+    deletes all versions, and the caller has to copy the record from before this step to the target again. Raises OverLimit if
+    the record exceeds RECORD_BYTES_MAX.
     """
     if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)

@@ -106,8 +106,8 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
     """Adds an amount to a counter exactly once, for RW.INCR. Returns True if the increment with this `counter` of the session
     was applied before, and False if it is applied now. Raises SequenceGap if an earlier one is missing.
 
-    The client numbers its dots, so a repeated increment has the same dot. If two nodes write it at the same time, the
-    versions differ in their stamps or bases. Both stay, and one of them is shown.
+    The session and the `counter` form the dot of the new version, so a repeated increment has the same dot. If two nodes
+    write that increment at the same time, both versions are kept, but only one is counted.
     """
     actor = session_actor(session)
     record = working_copy.record

@@ -98,8 +98,8 @@ def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs:
 def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
     """Removes up to FIELDS_AT_ONCE fields of a hash that had expired by `until_ms`, and returns whether more are left (V8).
 
-    It runs on the merged records of all owners, so no increment is still to come, and a counter needs no version that marks
-    its removal. A hash whose fields have all expired is left to be collected as a whole.
+    It runs on the merged records of all owners, so no increment is still to come, and an incremented field needs no marker
+    that would cancel a late increment. A hash whose fields have all expired is left to be collected as a whole.
     """
     state = versions.expiring_hash(working_copy.record)
     if state is None or state.expiries is None or not working_copy.exists():

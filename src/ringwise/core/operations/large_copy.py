@@ -66,13 +66,16 @@ def is_absent(working_copy: WorkingCopy) -> bool:
 
 
 def has_placed(working_copy: WorkingCopy, actor: bytes) -> bool:
-    """Returns whether the staged copy that `actor` identifies was ever stored in this key."""
+    """Returns whether the large copy that `actor` identifies was ever stored in this key. The versions of a large copy have
+    an actor of their own, so the record's causal context tells.
+    """
     return versions.seen_dots(working_copy.record).has_actor(actor)
 
 
 def place_staged(working_copy: WorkingCopy, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
-    """Replaces whatever the key holds by the staged copy that `actor` identifies, and returns True. Returns False if the key
-    exists and `replaces` is not set. Raises Busy if this node has no such staged copy.
+    """Replaces whatever the key holds by the large copy that `actor` identifies, and returns True. The copy must be *staged*:
+    the owners have received it beforehand, and keep it aside. Returns False if the key exists and `replaces` is not set.
+    Raises Busy if this node has no such staged copy.
     """
     if not replaces and working_copy.exists():
         return False

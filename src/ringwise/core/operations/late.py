@@ -48,8 +48,9 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
-    """Returns the state of a linearizable key after a late write, when either has a large collection. One member stands for
-    each such collection, so that it need not be read whole.
+    """Returns the state of a linearizable key after the ordinary write `late` has reached it, if either of the two has a
+    large collection. To decide which versions survive, it looks at one member of each large collection, so that none has to
+    be read whole.
     """
     merged = versions.merge(
         state, versions.with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
@@ -93,8 +94,9 @@ def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
 def _kept(
     kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
 ) -> list[Sibling]:
-    """Returns those of the merged versions `kept` that survive a late write. Before that write, the key had the versions
-    `agreed`, and had `seen` these dots.
+    """Returns the versions that a linearizable key keeps after an ordinary write has reached it late. `kept` has the merged
+    versions of both. Before that write, the key had the versions `agreed`, and had `seen` these dots. `is_in_late` tells
+    whether the write has a given version.
     """
     new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
@@ -153,8 +155,9 @@ def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> No
 
 
 def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
-    """Drops what is left of removed members, once no late increment can come (V8). `pairs` alternates members and the digests
-    of their versions. A member whose digest has changed stays.
+    """Drops the versions that mark these members of a collection as removed. The caller has made sure that no delayed
+    increment, which those versions would have to cancel, can still arrive (V8). `pairs` alternates members and the digests of
+    their versions. A member whose digest has changed stays.
     """
     digests = zip(pairs[::2], pairs[1::2], strict=True)
     if names := [name for name, digest in digests if versions.digest_of_member(working_copy.record, name) == digest]:

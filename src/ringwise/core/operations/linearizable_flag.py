@@ -26,14 +26,14 @@ def has_expired(state: bytes, at_ms: int) -> bool:
 
 def ended(state: bytes, dots: DotSource) -> bytes:
     """Returns the state with a tombstone in the place of its value, as after an expiry. The tombstone's stamp is just above
-    the value's, so a late SET still takes effect.
+    the value's, so a newer SET that reaches the key only afterwards still takes effect.
     """
     return dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
 
 def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
-    """Returns the state with all that has expired by `at_ms` recorded as ended, so that no owner shows it afterwards,
-    whatever its clock says.
+    """Returns the state with every expiry up to `at_ms` made permanent: an expired key gets a tombstone, and a hash records
+    the time up to which its fields have expired. No owner then shows the expired data, whatever its clock says.
     """
     # hot path
     if versions.has_no_expiry(state):

@@ -165,7 +165,8 @@ def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -
     """Trims a list to the indexes from `start` to `stop`, and returns an empty list.
 
     If `most` is set and more elements would go, it removes none. It then returns the work for `list_remove`: for each end,
-    whether it is the left one, and the stretch to remove.
+    whether it is the left one, and the stretch to remove, which is its lowest position, its highest position, and the
+    record's greatest stamp.
     """
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
@@ -218,7 +219,7 @@ def list_remove(
     working_copy: WorkingCopy, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
     """Removes elements between the positions `low` and `high`, beginning at the left or the right. Returns how many it has
-    removed, and the stretch that is left to examine, or None if there is none.
+    removed, and the `low`, `high` and `stamp` for the next call, or None if nothing is left to examine.
 
     It examines up to `most` elements (0 means all), and only those equal to `equal`, if that is given. Elements that were
     written after `stamp` stay.
@@ -280,7 +281,9 @@ def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Seque
 def list_merge(
     working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()
 ) -> None:
-    """Adds entries from the list that this list was copied from, at their own positions, and deletes the versions `removed`."""
+    """Adds entries to a list that a RENAME has copied, and deletes the versions `removed`. The entries come from the source
+    list, and keep the positions that they had there.
+    """
     _write(working_copy, _elements(working_copy), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
 
 

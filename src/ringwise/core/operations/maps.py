@@ -91,8 +91,9 @@ def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[byt
 def replace_all(
     working_copy: WorkingCopy, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0
 ) -> None:
-    """Replaces whatever the key holds by a collection of these entries. It also writes a member tombstone with the old
-    record's greatest stamp, so that no late increment of an old member is added to the new collection.
+    """Replaces whatever the key holds by a collection of these entries. It also writes a member tombstone, a marker that
+    holds the old record's greatest stamp. By that stamp, an increment of an old member that arrives later is recognised, and
+    is not added to the new collection.
     """
     record = working_copy.record
     tombstones = (

@@ -49,8 +49,11 @@ def _keep(working_copy: WorkingCopy, receipt: bytes) -> None:
 
 
 class StepWithReceipt(WideStep, kw_only=True):
-    """Wraps `step` so that it takes effect once, however often it is sent. Its outcome is the encoded receipt. For an
-    operation without a reply, the receipt has the records before and after.
+    """Wraps `step` so that it takes effect once, however often it is sent.
+
+    The step's reply is stored together with its changes, as a *receipt* under a key of its own, where a second try finds it.
+    The outcome of this wrapper is the encoded receipt. For an operation without a reply, the receipt has the records before
+    and after.
     """
 
     step: Step
@@ -120,7 +123,8 @@ class StepWithReceipt(WideStep, kw_only=True):
         """Returns the stored receipt if the step has run before. Otherwise it runs the step, and returns the new receipt,
         which it stores if something has changed.
 
-        A repeated try stores its receipt in any case, because the first owner may only be late.
+        A repeated try stores its receipt even if nothing has changed, or the step has failed. The first try may merely be
+        delayed, and must not run afterwards.
         """
         if working_copies.bucket.prefix != self.prefix:
             raise Busy(EMPTIED, Cause.EMPTIED)

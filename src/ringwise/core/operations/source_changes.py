@@ -130,11 +130,11 @@ def takes_away(role: str, change: Change) -> bool:
 
 
 def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
-    """Deletes from the source of a large RENAME the versions that `context` has seen. After later increments, it deletes
-    everything.
+    """Deletes from the source of a large RENAME the versions that `context` has seen. If members have been incremented since,
+    it deletes all versions.
 
-    Returns a record with the changes that the context has not seen, and whether those were deleted too. Returns None, and
-    does nothing, if they are too many.
+    Returns a record with the changes that `context` has not seen, and whether those changes were deleted too. Returns None,
+    and does nothing, if the changes are too many.
     """
     record = working_copy.record
     if is_replaced(role.decode(), record, working_copy.wall_ms):
@@ -207,8 +207,8 @@ def _put_rows(
 
 
 def _add_difference(working_copy: WorkingCopy, bytes_max: int, kind: Kind, change: Change) -> None:
-    """Adds the amount by which a member has changed at the source of a RENAME to that member at the target, if it was
-    incremented there too.
+    """Adds the amount by which a member has changed at the source of a RENAME to that member at the target, if a client has
+    incremented the member at the target.
     """
     name, before, after = change
     if after is None or not maps.fields_of(kind, working_copy).of(name).counted:

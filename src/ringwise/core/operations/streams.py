@@ -93,8 +93,8 @@ class _Ends:
         return id_
 
     def excess(self, trim: Trim, coming: Sequence[bytes] = ()) -> int:
-        """Returns how many entries a trim has to remove once the `coming` entries are added. An approximate trim removes
-        whole blocks, which count from the first entry that the stream ever had.
+        """Returns how many entries a trim has to remove once the `coming` entries are added. An approximate trim removes only
+        whole blocks of `trim.block` entries, whose boundaries are counted from the first entry that the stream ever had.
         """
         length = self.number + len(coming)
         below = ENTRIES + trim.below
@@ -110,8 +110,8 @@ class _Ends:
         return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
 
     def check_trim(self, count: int) -> None:
-        """Raises OverLimit if removing `count` entries is too much for one step. It is not if the rest of the stream is
-        small, because the rest is then sent whole.
+        """Raises OverLimit if removing `count` entries is too much for one step. Any number may be removed if the rest of the
+        stream is small, because the owners are then sent that rest instead of the removals.
         """
         check_removal(self.size * (self.number - count) // (self.number or 1), count)
 
@@ -224,8 +224,9 @@ def cursor_at(working_copy: WorkingCopy, epoch: bytes, id_: Id) -> rows.Cursor:
 
 
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
-    """Returns the value of a consumer group's row for a copy of the stream. The entries of a copy have new dots, so a group
-    that has skipped a late entry begins again at the first such entry.
+    """Returns the value of a consumer group's row for a copy of the stream. A group can have undelivered entries below its
+    last id, if they arrived late. It recognises them by their dots, which a copy does not keep. So in the copy, such a group
+    moves back to just before the first of those entries.
     """
     last = group.last
     read = group.read

@@ -16,8 +16,9 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """Returns the tombstone that a DEL writes when the key is absent. It keeps the tags of the key's counter and fields, so
-    that later increments that have not seen this DEL still count (core/data/types/counter.py).
+    """Returns the tombstone that a DEL writes when the key is absent. The tombstone carries the tags by which increments of
+    the key or of its fields name the state that they add to. So later increments that have not seen this DEL still count
+    (core/data/types/counter.py).
     """
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
@@ -37,7 +38,7 @@ def delete(working_copy: WorkingCopy) -> bool:
 
 def take(working_copy: WorkingCopy) -> bytes | None:
     """Deletes a string and returns its value, for GETDEL. For an absent key it returns None and writes no tombstone, because
-    no client has got a value that may still arrive.
+    that would delete an earlier write that is still on its way, and whose value this GETDEL has not returned.
     """
     old = working_copy.string()
     if old is None:
@@ -79,12 +80,12 @@ def put(working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int
 def put_unless_seen(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
 ) -> None:
-    """Writes a value that some owners have stored before with the dot (`actor`, `counter`), unless it has taken effect
-    already. It has if the record has seen that dot, and no greater stamp hides the version (V5). Afterwards the record has
-    seen the dot, so the version is no late write (V10).
+    """Repeats a SET that some owners have already stored with the dot (`actor`, `counter`). It writes nothing if the SET has
+    taken effect: the record has seen that dot, and no greater stamp hides the version (V5). Afterwards the record has seen
+    the dot, so the first write changes nothing if it arrives later (V10).
 
-    Raises Busy if a collection has replaced the version. As a late write, it may have lost to members that did not know of
-    it.
+    Raises Busy if the record has seen the dot, but has a collection instead of that version. The SET may then have lost
+    against members that were written at the same time, without ever being visible.
     """
     version = versions.version_at(head := head_of(working_copy.record), actor, counter)
     is_seen = versions.seen_dots(head).has(actor, counter)

@@ -39,7 +39,9 @@ class Sum(Protocol):
 
 
 class WorkingCopy(Struct, eq=False):
-    """The record of a key, with the changes so far."""
+    """The record of a key while a step (an update, a MULTI or a script) changes it. Nothing is stored until the step has
+    ended. Successive increments, pushes and the like collect in `sum`, and enter the record as one write.
+    """
 
     _record: bytes
     wall_ms: int  # values have expired up to this time
@@ -151,17 +153,19 @@ class WorkingCopy(Struct, eq=False):
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
-        """Writes this node's contribution to a counter, in the place of the versions `replaced` (V9)."""
+        """Writes this node's contribution to a counter, which is the total that its actor has added, in the place of the
+        versions `replaced` (V9).
+        """
         self._record = self.dots.replace_one(
             self._record, CONTRIBUTION, amount, replaced, self.stamp or self.clock.issue(), origin
         )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
-        """Returns the origin for an actor's next contribution to a counter, which is the stamp at which the counter began
-        (V9).
+        """Returns the *origin* for an actor's next increment of a counter: the stamp at which the counter began at zero (V9).
+        Returns 0 if the counter adds to a value that was set, which is `base`.
 
-        It is the origin of the actor's last contribution, or else the latest origin of the others, or else a new stamp. It is
-        0 for a counter that adds to a value.
+        `counted` has each actor's total so far. The result is the origin of this actor's total, or else the latest origin of
+        the other totals, or else a new stamp.
         """
         if base is not None and not base.tombstone:
             return 0

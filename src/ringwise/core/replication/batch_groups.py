@@ -21,7 +21,8 @@ NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
-    """Maps the number of a set of owners to the bits that it contributes to the code of a batch.
+    """Decides which sets of owners share a batch. It maps the number of a set to some bits of the integer code by which the
+    open batch for an operation is looked up.
 
     Sets with the same bits share their batches. An entry is computed when it is first asked for.
     """

@@ -93,15 +93,16 @@ class Receipts(NodeProtocol):
     def has_pending(self, last_id: int) -> bool:
         """Returns whether a step with a receipt is unfinished that began no later than the request `last_id`.
 
-        Until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt (V8).
+        Until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt, so that
+        must not be collected yet (V8).
         """
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
         """Forwards a step with a receipt, and repeats it while its outcome is unknown. `send` forwards one try as it is.
 
-        Returns False, and sends nothing, if the step needs no receipt or can have none. A step has one already if its slot
-        has moved away while it waited here.
+        Returns False, and sends nothing, if the step needs no receipt or can have none. It also returns False if the step has
+        a receipt already, as when it was forwarded to this node and its slot has moved since.
         """
         # hot path
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
@@ -127,10 +128,10 @@ class Receipts(NodeProtocol):
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """Returns whether a step should get a receipt: it is a deciding or linearizable step, or its sink asks for one.
+        """Returns whether a step should get a receipt: it needs Paxos, its level is linearizable, or its sink asks for one.
 
-        A step that goes to a more distant owner for the sake of key events gets one, too, so that the detour costs its client
-        no outcome (R13).
+        In a bucket with key events, a step goes to the first owner even if another is nearer (R13). Such a step gets a
+        receipt too, so that a failure on this detour does not leave its outcome unknown.
         """
         # hot path
         if step.decides or level.linearizable or sink.wants_receipt():
@@ -153,7 +154,9 @@ class Receipts(NodeProtocol):
         return structs.replace(step, step=ABANDON) if self._topology.allows(Format.ABANDONED_WRITES) else step
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
-        """Gives the sink the records before and after an update. Those of a linearizable key go through `Shown`."""
+        """Gives the sink the records before and after an update. For a linearizable key, a value stays visible in them until
+        the owners have agreed that it has expired (shown.py).
+        """
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
 
     def _strict(self, level: Level, slot: int) -> Level | None:

@@ -78,7 +78,11 @@ def _is_long_delta(record: bytes) -> bool:
 
 
 class Replica(NodeProtocol):
-    """The owner's side of replication: it stores the writes and answers the reads that coordinators on other nodes send."""
+    """The owner's side of replication: it stores the writes and answers the reads that coordinators on other nodes send.
+
+    The records of a write message form its *chunk*, in which each has a *position*. A record that has to wait, as for the
+    disk, is answered in a separate *late reply*.
+    """
 
     def __init__(
         self,
@@ -221,7 +225,8 @@ class Replica(NodeProtocol):
     def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
         """Has a worker thread read the pages that the merge of one record needs, and then stores the record (B4, B6).
 
-        The write is refused if too many reads of pages wait. To the rest of the node, it looks like a frame that comes late.
+        The write is refused if too many reads of pages wait. Nothing is changed until the worker has finished, so the effect
+        is the same as if the message had arrived later.
         """
         if not self._loader.has_room_for_pages:
             self._late_write(link, message).refused.append((position, messages.OVERLOADED))
@@ -343,8 +348,9 @@ class Replica(NodeProtocol):
     ) -> int:
         """Returns the reason for refusing an ordinary write of a linearizable key (V10).
 
-        The sender does not know that the key is linearizable. If it is an owner, this node keeps a hint, by which it gets the
-        record.
+        The reason is LINEARIZABLE if the sender does not know that the key is linearizable. If the sender is an owner, this
+        node then keeps a hint, so that the sender gets the record later. The reason is LACKING if it is this node that is
+        behind, because its record still has the format of release 0.4.0.
         """
         if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
             return messages.LACKING  # it is this node that has missed the conversion
@@ -355,9 +361,10 @@ class Replica(NodeProtocol):
         return messages.LINEARIZABLE
 
     def _evict_ordinary(self, slot: int, row_key: bytes, local: bytes) -> None:
-        """Evicts the ordinary value in this node's record of a key, but keeps the Paxos promise in that record (S7).
+        """Evicts the ordinary value from this node's record of a key, which is in the format of release 0.4.0, but keeps the
+        Paxos promise in that record (S7).
 
-        This node has missed a write of the key, which the sender has evicted since.
+        The value is outdated: this node has missed a later write of the key, which another node has evicted since.
         """
         state = conversion.without_promise(local)
         if state and not needs_conversion(state):
@@ -365,8 +372,8 @@ class Replica(NodeProtocol):
             self._journal.store(slot, row_key, local[:8], conversion.with_state(local, b""))
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
-        """Handles the stub of a large collection: fetches the changes that this node lacks, and then acknowledges the write
-        (V4).
+        """Handles a write that brings only the stub of a large collection, which names its changes but has no data. It
+        fetches the changes that this node lacks, and then acknowledges the write (V4).
 
         It refuses the write if the fetch fails, or if the key has become linearizable meanwhile.
         """
@@ -469,7 +476,8 @@ class Replica(NodeProtocol):
     def _merged_in_cache(self, local: bytes, record: bytes) -> bytes:
         """Returns the merge of two records in a bucket that evicts keys.
 
-        There, a later SET replaces the local record altogether, because its writer may have evicted the versions in it (S7).
+        There, a later SET replaces the local record altogether, because the SET's coordinator may have evicted the old
+        versions, so that its context cannot cover them (S7).
         """
         state = self._merged(local, record)
         if state != record and _overwrites(record, local):

@@ -60,10 +60,11 @@ class StepBatches:
     def enter(
         self, member: object, size: int, kind: Hashable | None, names: list[bytes], likeness: Hashable | None = None
     ) -> StepBatch:
-        """Adds a transaction to an open batch of its `kind` that writes one of the named groups, or to a new batch, and
-        returns the batch. With a `likeness`, it may also join transactions that have just arrived with the same likeness.
+        """Adds a transaction (`member`) to an open batch of its `kind` that writes one of the groups in `names`, or else to a
+        new batch, and returns the batch. `likeness` is a label that similar transactions share, such as the calls of one
+        script. With it, a transaction may also join a batch that is still gathering, even without a common group.
 
-        The first member of a batch waits here until the earlier batches on these groups have left, and then has to close its
+        The first member of a batch waits here until the earlier batches on these groups have ended, and then has to close its
         batch.
         """
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))

@@ -74,11 +74,12 @@ class UsedSet:
         self._with_expired: set[bytes] = set()  # the row keys of the records with something expired
 
     def gather(self, intent_row: Row, keeps_changes: bool) -> None:
-        """Sorts the groups of the run into `to_lock`, each with its encoded intent, and `to_check`. Without `keeps_changes`,
-        the run's changes are dropped.
+        """Sorts the groups that the transaction has used into `to_lock` and `to_check`. Each group to lock gets its *intent*,
+        the encoded changes that the owners will accept, which begin with `intent_row`. Without `keeps_changes`, the changes
+        are dropped.
 
-        A group is locked if it was changed, or has an expired key. That needs a ballot even if it was only read, because a
-        late leaseholder may have extended its time to live.
+        A group is locked if it was changed, or has an expired key. An expired key needs a Paxos ballot even if it was only
+        read, because an earlier leaseholder's change that extends its time to live could otherwise still take effect.
         """
         # hot path
         copies = self._copies

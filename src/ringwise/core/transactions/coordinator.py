@@ -137,6 +137,10 @@ class Transactions(NodeProtocol):
 class Attempt:
     """One try of a transaction at its coordinator, on a fiber. Its methods raise their failures, and only `commit` can have
     an effect. The caller has to `end` it.
+
+    The commit has two phases. Each owner that runs a share of the transaction is a *leaseholder*, and its share is a
+    *participant*, which the coordinator directs by *orders*. The participants first have their changes accepted as *intents*.
+    Then the *decision* to commit or abort is written once, by Paxos, under a key of its own.
     """
 
     own: Participant | None = None
@@ -331,10 +335,11 @@ class Attempt:
         return not isinstance(self._ask_all({leaseholder: Order([], [], kind)})[leaseholder], Failure)
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
-        """Proposes the commit by an ordinary agreed step, and raises a Failure unless the decision is to commit.
+        """Proposes the decision to commit by an ordinary Paxos step, and raises a Failure unless the chosen decision is a
+        commit. `is_unknown` says that an earlier proposal has an unknown outcome, and then no new one is made.
 
-        If the outcome of that step, or with `is_unknown` of an earlier try, is unknown, it resolves the intent as any other
-        node would, and so learns the decision.
+        After an unknown outcome, it learns the decision as any other node would, by proposing an abort and seeing which
+        decision stands (recovery.py).
         """
         run = self._transactions.routes.run
         bucket = self._bucket
@@ -358,8 +363,8 @@ class Attempt:
             raise Busy(ABORTED)
 
     def _finish(self, keys: Iterable[bytes]) -> None:
-        """Runs an empty step on the groups of these keys, which stores the committed changes that their leaseholders have
-        not. That reaches only a majority, so it raises UnknownOutcome if the level needs more.
+        """Stores the committed changes that the leaseholders of these keys have failed to store, by running an empty step on
+        each key's group. Such a step reaches only a majority, so this raises UnknownOutcome if the level needs more owners.
         """
         if self.level.w != MAJORITY or self.level.write_scope == EACH:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)

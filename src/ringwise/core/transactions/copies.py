@@ -79,9 +79,9 @@ class OwnCopies(WorkingCopies):
             bytes_max -= self._load(some)
 
     def _load(self, keys: list[bytes]) -> int:
-        """Loads the records of these keys into `rows`, and returns their size in memory. It first repairs them if the terms
-        say so, or if one has the format of release 0.4.0, which only an agreed step may convert (R7). Raises Conflict if such
-        a record remains.
+        """Loads the records of these keys into `rows`, and returns their size in memory. It first repairs them if the
+        coordinator has asked for that, or if one has the format of release 0.4.0, which only an agreed step may convert (R7).
+        Raises Conflict if such a record remains.
         """
         rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
         loader = self._shared.loader
@@ -104,7 +104,8 @@ class OwnCopies(WorkingCopies):
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
         """Returns the working copy of a key. It keeps no savepoint, because a participant's run is never undone in part. Only
-        a copy with pending increments goes through the checks of the base class.
+        a copy that has collected increments or pushes goes through the base class, which decides when to write them into the
+        record.
         """
         # hot path
         working_copy = self.open(key, changes)

@@ -34,6 +34,8 @@ def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
 class Decision:
     """The decision to commit, as a participant writes it together with its own changes. Its `group` has to be the first group
     that the participant locks.
+
+    The *voter* is the other owner with which this node forms a majority for the key of the decision.
     """
 
     def __init__(self, tools: Tools, voting: ParticipantVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:

@@ -48,8 +48,9 @@ class Leaseholders:
         """Returns the owner that will be the leaseholder of a slot. It prefers this node, then a near and healthy owner that
         is chosen already, and then one that owns many of the named keys. Raises QuorumNotReached if no owner is up.
 
-        With key events, it is the first healthy owner (R13). A level that needs each data centre gets an owner in this one,
-        whose voters then include a local majority, which the steps at local levels meet (R12).
+        In a bucket with key events, it is always the first healthy owner (R13). At a level that needs each data centre, it is
+        an owner in this data centre. That owner asks a majority here, so steps at local levels find the transaction's changes
+        (R12).
         """
         topology = self._topology
         me = self._peers.me

@@ -216,7 +216,7 @@ class LockManager(NodeProtocol):
 
     def _is_drained(self, entry: _Entry) -> bool:
         """Returns whether the steps and leases that were under way on a lock's groups have ended. After a request timeout it
-        returns True anyway, because the lock keeps the deadlines of those steps from running.
+        returns True anyway, because the lock suspends the deadlines of those steps, so they might never time out.
         """
         while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()

@@ -137,8 +137,9 @@ class Locking(NodeProtocol):
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
         """Returns the lock to ask of each node for the wanted groups.
 
-        Before any conflict, only the first member is asked, where all transactions begin, so the transaction merely queues
-        behind the others. A strict lock is exclusive, so that the delayed SETs run before the next lock.
+        The first available member, in the order of the ids, is asked for all groups, so that all transactions queue there.
+        The owners of the groups are asked too only after the transaction has had a conflict. If `wanted` is strict, the locks
+        delay plain SETs and are all exclusive, so that the delayed SETs can run before the next lock is granted.
         """
         first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))

@@ -61,6 +61,10 @@ LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run m
 class Participant:
     """The share of a transaction that one leaseholder runs and commits. It serves one order of the coordinator at a time, on
     a fiber.
+
+    The commit has two phases. First the leaseholder and its *voters*, the other owners with which it is a majority, accept
+    the changes of each group of keys as an *intent*. The changes are stored once the *decision* to commit has been written
+    under a key of its own.
     """
 
     intent: Intent | None = None  # It is set once the run has ended, as are the next three.
@@ -245,9 +249,11 @@ class Participant:
         return True
 
     def _promise_place(self, placement: Placement, level: Level) -> None:
-        """Gets a majority's promise for the group that receives a large copy.
+        """Gets a majority's Paxos promise for the group that receives a large copy (V11). The transaction commits exactly if
+        that copy is stored.
 
-        This promise must come before all intents, so that a node that finds an intent asks this group with a greater ballot.
+        The promise must come before all intents. A node that finds an intent then asks this group about the copy with a
+        greater ballot, which keeps the copy from being stored after the answer.
         """
         group = self._used.to_lock.pop(self.bucket.group_of(placement.key))
         group.sent.intent = encode_chunk(*zip(*[each.row for each in group.changes], strict=True))
@@ -281,8 +287,8 @@ class Participant:
         self.commit()
 
     def step_aside(self) -> None:
-        """Releases the key of the decision and the group of a large copy, which another node needs in order to find out the
-        decision.
+        """Releases this participant's hold on the key of the decision, and on the group that receives a large copy, if it has
+        them. Another node has to run steps on both in order to find out whether the transaction has committed.
         """
         decision = self._decision
         placing = self._placing

@@ -49,10 +49,12 @@ def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
 
 
 def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Returns whether the intent's transaction has committed. If it has no decision yet, this proposes an abort.
+    """Returns whether the transaction that has prepared this intent has committed. If there is no decision yet, it proposes
+    an abort.
 
-    If the transaction places a large copy, it first asks whether that copy was stored, by a step whose ballot keeps it from
-    being stored later. If it was, this proposes a commit instead.
+    A transaction with a large copy (V11) commits exactly if that copy is stored. So for such a transaction, a step first asks
+    whether the copy was stored, and its ballot keeps the copy from being stored later. If it was, a commit is proposed
+    instead.
     """
     placement = intent.placement
     commits = placement is not None and _verdict(
@@ -80,8 +82,8 @@ def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> b
 
 
 def finish(shared: SharedState, run: Run, bucket: Bucket, keys: list[bytes]) -> None:
-    """Runs an empty step on the group of each key, which stores the group's committed intent. It repeats failed steps, and
-    raises UnknownOutcome if no majority answers in time.
+    """Runs an empty step on the group of each key, which stores the changes that a committed transaction has left pending
+    there. It repeats failed steps, and raises UnknownOutcome if no majority answers in time.
     """
 
     def read(key: bytes, then: Callable[[object], None]) -> None:

@@ -47,7 +47,11 @@ class TransactionLease:
 
 
 class Voter(NodeProtocol):
-    """Compares, promises and accepts the groups of transactions at this owner."""
+    """Compares, promises and accepts the groups of transactions at this owner.
+
+    A transaction's *intent* for a group of keys is its prepared changes of that group, which stay pending until the
+    transaction is decided.
+    """
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
         super().__init__(shared)
@@ -94,7 +98,8 @@ class Voter(NodeProtocol):
         """Promises the lease's ballot for the groups to lock, and leases those that have an intent. `unfit` must have found
         nothing against them.
 
-        A group with an empty intent gets only the promise, so that nobody waits for the key of a decision.
+        The key of the transaction's decision comes as a group with an empty intent. It gets only the promise, so that a node
+        which has to find out the decision does not wait for a lease.
         """
         # hot path
         acceptor = self._acceptor
@@ -132,8 +137,9 @@ class Voter(NodeProtocol):
             self._granter.unlock(lease, message.names)
 
     def _settle(self, name: bytes, message: UnlockGroups) -> None:
-        """Ends a transaction's step on one group: settles it if this node has accepted its changes. A mere promise is
-        withdrawn instead, because no majority may have seen that nothing earlier is pending.
+        """Ends a transaction's Paxos ballot on one group. If this node has accepted the changes, it marks the ballot as
+        settled. If it has only promised, it withdraws the promise instead. Settling would also drop the pending changes of
+        earlier ballots, and perhaps no majority has confirmed that there are none.
         """
         acceptor = self._acceptor
         ballot = message.ballot

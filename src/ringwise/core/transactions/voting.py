@@ -60,6 +60,9 @@ class Frame(Struct, eq=False):
 class ParticipantVoting:
     """Gets the votes of a majority on the groups of one participant. Its methods wait, and raise a Failure if the transaction
     cannot commit. The caller has to `end` it.
+
+    The *voters* are the other owners with which this node is a majority. A group's *intent* is the transaction's prepared
+    changes of that group. A *frame* is the groups that go to the same voters in one message, under one Paxos ballot.
     """
 
     def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
@@ -121,8 +124,9 @@ class ParticipantVoting:
         self.wait_for_log(only_reads=not to_lock)
 
     def promise(self, group: Group) -> None:
-        """Gets a majority's promise for a group whose change names no decision, as that of a large copy. Such a change takes
-        effect as soon as it is accepted, so the voters compare the records twice beforehand.
+        """Gets a majority's promise for a group that receives a large copy. Unlike an intent, that change does not wait for
+        the transaction's decision, but takes effect as soon as it is accepted. So the voters compare their records twice
+        beforehand, the second time when all have promised.
         """
         for frames in self._in_frames([group]):
             self._promise_here(frames)
@@ -233,7 +237,7 @@ class ParticipantVoting:
 
     def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
         """Compares a frame's groups with this node's records once more, and with `accepts` accepts their intents. Raises
-        Conflict if a group differs, or if a step has settled on a group that was only read.
+        Conflict if a group differs, or if another step has ended on a group that the transaction has only read.
 
         A voter may have compared its records just before it got the write of such a step. `last` has the settled ballots of
         those groups from before the voters were asked.

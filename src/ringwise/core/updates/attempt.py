@@ -69,8 +69,11 @@ class Means(Struct):
 
 
 class Attempt(Struct, LeasedKey, eq=False):
-    """Runs the first steps of a queue once, under the lease that was granted for them. It is also the sink of the read and
-    the write of the key that names the lease.
+    """Runs the first steps (updates, MULTIs or scripts) of a queue once, under the lease that was granted for them. It is
+    also the sink of the read and the write of the key that names the lease.
+
+    Each owner's grant of the lease carries the checksum of its record, so equal checksums can replace a read. Steps that need
+    the full Paxos protocol are handed to a *proposer* (consensus/proposer.py).
     """
 
     _means: Means
@@ -272,8 +275,11 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._confirm(record, after)
 
     def _confirm(self, record: bytes, after: bytes) -> None:
-        """Writes the record back if fewer than W owners may have what the replies rest on (R2), and otherwise ends an attempt
-        that has written nothing. A changed large record needs this too, because its write carries only the changes.
+        """Writes the record back to W owners if fewer of them may have the `record` that the steps have read, since the
+        replies depend on it (R2). Otherwise it ends the attempt, unless a write is under way.
+
+        A record that the steps have changed into `after` needs this only if they name members of a collection, because the
+        write of such a change does not carry the whole record.
         """
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):
@@ -290,8 +296,8 @@ class Attempt(Struct, LeasedKey, eq=False):
     # -- the end
 
     def _end(self, ending: Ending) -> None:
-        """Reports how the attempt has ended. If the owners have not agreed on its write, the fence first checks that the
-        lease has lasted.
+        """Reports how the attempt has ended. After a write without Paxos, it first checks that the lease has lasted until the
+        write was stored (leases/fence.py).
         """
         # hot path
         lease = self._lease

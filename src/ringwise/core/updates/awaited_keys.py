@@ -56,6 +56,10 @@ class _Heard(NamedTuple):
 class AwaitedKeys(NodeProtocol):
     """Tracks which nodes have blocked commands on the keys that this node owns, and wakes them. `wake_own` is called to wake
     this node's own commands.
+
+    A *line* is the queue of one node's commands, such as BLPOP, that wait for the same thing in one key. Its *ticket* is the
+    stamp at which its first command arrived. A wake-up with the special ticket STIRRED says that the key has nothing for the
+    line, but that a command might still get an answer, such as WRONGTYPE.
     """
 
     def __init__(self, shared: SharedState, wake_own: Callable[[list[Line]], None]) -> None:
@@ -82,8 +86,8 @@ class AwaitedKeys(NodeProtocol):
                 self._peers.post_over_any_link(link.peer, Wake([], message.digest, message.question, moved))
 
     def moved(self) -> list[bytes]:
-        """Returns the row keys whose stream may no longer end at the id that its readers wait behind, so that `$` may mean
-        another id.
+        """Returns the row keys of the streams whose last id may have changed since their blocked readers began to wait. For a
+        new XREAD on such a stream, `$` may mean another id than for those readers.
         """
         return [*self.changed, *(row_key for row_key, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
 
@@ -190,8 +194,9 @@ class AwaitedKeys(NodeProtocol):
     def _for_members(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """Returns the lines to wake for a collection: the earliest line that it has members for, and with the ticket STIRRED
-        those that would meet something else than an absent key.
+        """Returns the lines to wake for a collection: the earliest line for which it has members, and with the ticket STIRRED
+        the lines that wait for another type. If the key is absent it returns none, unless the record has the format of
+        release 0.4.0, which stirs all lines.
         """
         if not lines:
             return []

@@ -38,6 +38,9 @@ BUNDLED_BYTES_MAX = 4096  # A larger command is not bundled.
 class Bundling(NodeProtocol):
     """Collects the commands on contended keys into bundles, and sends each to the key's first owner. `run_here` runs a step
     at this node in the usual way.
+
+    A *bundle* is the commands of one turn on one key, which run as a single step. If all owners send theirs to the same
+    owner, the key's lease no longer moves between them.
     """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
@@ -49,9 +52,9 @@ class Bundling(NodeProtocol):
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
     def note_queued(self, queue: KeyQueue, other_queues: int) -> None:
-        """Marks a queue's key as contended if enough deciding steps have waited together for another node's lease. Each of
-        this node's `other_queues` raises the threshold, because a node with many queues is just busy, and its rounds share
-        frames.
+        """Marks a queue's key as contended if enough steps that need Paxos have waited together for another node's lease. The
+        threshold rises by one for each of this node's `other_queues`. A node with many queues is merely busy, and would gain
+        little from bundles, because the Paxos messages of its keys already share frames.
         """
         if len(queue.waiting) < CONTENDED_STEPS_MIN + other_queues or not queue.may_decide or queue.bucket.grouped:
             return

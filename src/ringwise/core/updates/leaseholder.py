@@ -51,8 +51,9 @@ PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 
 
 class Leaseholder(NodeProtocol):
-    """Keeps this node's queues of steps, and runs their steps under leases. A step that has to leave its queue, perhaps for
-    another node, goes back to `run`.
+    """Keeps this node's queues of steps (updates, MULTIs or scripts), one for each key or group in use, and runs the steps
+    under leases. An *attempt* runs the first steps of a queue once. A step that has to leave its queue, perhaps for another
+    node, goes back to `run`.
     """
 
     def __init__(

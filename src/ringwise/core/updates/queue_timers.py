@@ -80,8 +80,8 @@ class QueueTimers(NodeProtocol):
     def _refuse_abandoned(self, queue: KeyQueue) -> None:
         """Refuses the waiting steps that their clients may have given up (R22).
 
-        A slow node would wait for longer than the sender of a step does. This way it answers in time, and the sender may ask
-        again.
+        A slow node extends its own deadlines, and would otherwise keep a forwarded step for longer than its sender waits. The
+        refusal reaches the sender in time, so that it can send the step again.
         """
         abandoned = [each for each in queue.waiting if each.is_abandoned()]
         queue.drop(abandoned)

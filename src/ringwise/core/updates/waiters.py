@@ -91,7 +91,12 @@ class _Question(Struct):
 
 
 class Waiters(NodeProtocol):
-    """Keeps the blocked commands of this node in a line for each key, and tells the owners of the keys about these lines."""
+    """Keeps the blocked commands of this node in a line for each key, and tells the owners of the keys about these lines.
+
+    A *line* is the queue of the commands that wait for the same thing in one key. Its *ticket* is the stamp at which its
+    first command arrived. A line is *quiet* if it has waited for a while without a wake-up, so a new command can join it
+    without first trying to run.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -130,11 +135,11 @@ class Waiters(NodeProtocol):
         return True
 
     def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
-        """Adds a new reader that waits behind `$`, the end of its streams, without a first try, if all its keys have quiet
-        lines. Returns whether it did.
+        """Adds a new XREAD that waits for entries after `$`, the last ids of its streams, without first running it. Returns
+        False, and adds nothing, unless each of its keys has a quiet line and the cluster has a single data centre.
 
-        It asks the owners whether the streams still end where those lines wait. In a later turn, `then` gets what the reader
-        waits for in each key, or None if it has to try after all.
+        It asks the owners whether the streams still end at the ids for which those lines wait. In a later turn, `then` gets
+        what the reader waits for in each key, or None if the command has to run after all.
         """
         heads = waiter.bucket.heads
         readers = self._quiet_readers

@@ -91,7 +91,11 @@ class _Asked(Sink):
 
 
 class ReadsAtOwner(NodeProtocol):
-    """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection is fetched."""
+    """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection is fetched.
+
+    The *outline* of a collection is its type, expiry and context without the members, which is enough for commands such as
+    EXISTS.
+    """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding) -> None:
         super().__init__(shared)

@@ -51,7 +51,12 @@ _checksum_of = itemgetter(slice(8))
 
 
 class ReadQuorum(NodeProtocol):
-    """Sends read batches to owners, counts their answers, and answers each read when R copies are known."""
+    """Sends read batches to owners, counts their answers, and answers each read when R copies are known.
+
+    A read is identified by its *position* in its batch. For a large value, an owner may answer with a *stub*, which has no
+    data and only says which changes the owner has, or with an *excerpt*, which has only the members that the reader has
+    named.
+    """
 
     def __init__(
         self,
@@ -414,8 +419,9 @@ class ReadQuorum(NodeProtocol):
     def _waits_for(self, batch: ReadBatch, position: int, reply: bytes) -> bool:
         """Returns whether any reader at this position still waits for a large collection to be fetched.
 
-        If this node is no owner, or is still copying the collection, it first sends the readers that can do without it to an
-        owner. The owner with the most changes sends none away, so two that copy from each other do not both refuse.
+        If this node is no owner, or is still copying the collection, it first hands the readers that need no local copy over
+        to an owner (at_owner.py). An owner does so only if the peer's `reply` shows more changes than it has itself.
+        Otherwise two owners that copy from each other could both send their readers away.
         """
         if not batch.tally.is_open(position):
             return False
@@ -557,8 +563,8 @@ class ReadQuorum(NodeProtocol):
     def _least_delay_ms(self, batch: ReadBatch) -> float:
         """Returns the shortest time for which any other owner has left a read unanswered, but at most half of the timeout.
 
-        A further owner is asked so much later: if all owners are behind, a further request is no quicker, and adds to their
-        load (B3).
+        The caller waits this much longer before it asks a further owner. If all owners are behind, a further request would be
+        no quicker, and would add to their load (B3).
         """
         now_ms = self._now.now_ms
         delays_ms = []
@@ -596,10 +602,11 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
 
 
 def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
-    """Returns whether an owner's record counts as an answer only after this node has fetched the rest of the large value.
+    """Returns whether an owner's `record` counts as an answer only after this node has fetched the rest of the large value.
 
-    That always holds for a stub. An excerpt is too little only for an owner that is about to change its members: it also has
-    to know what these have replaced, or a removed member could come back (V3).
+    That always holds for a stub, which has no data. An excerpt, which has only the requested members, is usually enough. It
+    is not if this node is an owner that is about to change those members. This node then also has to know which versions they
+    have replaced, or a removed member could come back (V3).
     """
     if is_excerpt(record):
         try:
@@ -610,7 +617,9 @@ def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
 
 
 def _changes_in(record: bytes) -> int:
-    """Returns how many writes a record has seen without a gap. For a stub, it counts those of the collection behind it."""
+    """Returns how many writes a record has seen, as the sum of its version vector. If the record is only a stub, which stands
+    for a large collection, it returns the count of that collection.
+    """
     seen = collection_sync.progress_of(record) if is_stub(record) else versions.seen_dots(record)
     return sum(seen.vector.values())
 

@@ -225,8 +225,9 @@ class ReadRepair(NodeProtocol):
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
         """Answers a read whose merged record enough owners have now stored.
 
-        If an owner has lacked an old value, an update that is under way may hide that value. Then the reader gets the result
-        of a step, which waits for such updates (R11).
+        If the newest value is old and an owner has lacked it, an update that is under way may have missed that value, and
+        will overwrite it. In that case the key is read again under its lease, which waits for such updates, and the reader
+        gets that result (R11).
         """
         level = batch.level
         bucket = batch.bucket
@@ -258,10 +259,11 @@ class ReadRepair(NodeProtocol):
         return any(not each or (is_state(each) and not versions.seen_dots(each).has(*value.dot)) for each in copies)
 
     def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
-        """Gives the record to the reader, or reads again if this process was paused during the read.
+        """Gives the record to the reader, or reads again if this process was paused during the read, because an update may
+        have hidden the record's value meanwhile (R11).
 
-        Two kinds of reads never begin again: that of an update, which has its own protection from a pause (R11), and that of
-        a large collection, which no SET has written.
+        An update's own read is never repeated, because its lease protects it from a pause. Nor is the read of a large
+        collection, because only the value of a plain SET can be hidden in this way.
         """
         was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
         if was_paused and batch.level and position not in batch.raw and not (is_excerpt(record) or as_indexed(record)):

@@ -132,10 +132,12 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
 
     def may_follow_greater_stamp(self, position: int) -> bool:
-        """Returns whether a majority of the owners may have had a greater stamp before the SET at this position began (V5).
+        """Returns whether a majority of the owners may already have had a version with a greater stamp when the SET at this
+        position began (V5).
 
-        That is possible while fewer than half of the owners are known to have had none. This node had none, so it counts even
-        before its log has the write. Call this before an acknowledgement that reports a greater stamp is counted.
+        That is possible until at least half of the owners have acknowledged the SET without reporting such a stamp. This node
+        counts among those even before its log has the write. Call this before an acknowledgement that reports a greater stamp
+        is counted.
         """
         replicas = self.sets[position]
         without = self.tally.answered(position)
@@ -183,7 +185,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
     """Returns the dot of this node's last write in a record, or None if there is none or it wrote no value.
 
-    All actors of this node begin with its id. Those of the present run begin with `actor_prefix`, and count as later (V2).
+    All actors of this node begin with its id. Those that it has used since its last start begin with `actor_prefix`, and
+    count as later than the others (V2).
     """
     own = [
         each
@@ -206,8 +209,8 @@ class WriteBatches(NodeProtocol):
     def avoid_proposed(self, row_key: bytes) -> None:
         """Makes the next write of the key use a new actor, if this node has proposed a record for the key by Paxos.
 
-        Call it before a write that does not replace the proposed record, because that record has used up dots that the store
-        does not know (V2).
+        Call it before a write that does not replace the proposed record, because that record has dots that are not in the
+        store, and the write would otherwise issue them a second time (V2).
         """
         if row_key in self.proposed:
             self._dots.retire(self.proposed[row_key][1])
@@ -293,8 +296,8 @@ class WriteBatches(NodeProtocol):
         """Returns the open batch for a repair or a repeated write with these settings, and creates it if there is none.
 
         `first` is the batch in which a repeated write was sent before (T4, V5). Its scope, and whether it is local, sloppy
-        and synced, override the arguments. `need` is the number of acknowledgements to wait for. `is_stored` says that this
-        node stores the record even if it is no serving owner.
+        and synced, override the arguments. `blind` says that the writes are plain SETs. `need` is the number of
+        acknowledgements to wait for. `is_stored` says that this node stores the record even if it is no serving owner.
         """
         is_repair = not blind if is_repair is None else is_repair
         number = self._topology.owner_set[slot]

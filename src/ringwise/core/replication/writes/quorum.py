@@ -47,7 +47,9 @@ from ringwise.wire.frame import Frame
 class WriteQuorum(NodeProtocol):
     """Sends write batches to the owners, counts their acknowledgements, and answers each write when W owners have it.
 
-    An *objection* is an acknowledgement which reports that the owner has a greater stamp, which would hide a SET (V5).
+    An *objection* is an acknowledgement which reports that the owner has a greater stamp, which would hide a SET (V5). Such a
+    SET is written again with a newer stamp. It is *contested* if an update may have read its value meanwhile, because a
+    second write would then apply it twice. A write is identified by its *position* in its batch.
     """
 
     def __init__(
@@ -197,7 +199,9 @@ class WriteQuorum(NodeProtocol):
         return self._peers.ask(request.peer, request, self._frame(request))
 
     def _frame(self, request: WriteRequest) -> Frame:
-        """Returns the encoded message with the writes of a request. If a page is unreadable, it only offers the records."""
+        """Returns the encoded message with the writes of a request. If a page on disk is unreadable, it sends small records
+        whole, and for large ones only a stub, by which the peer fetches what it lacks.
+        """
         # hot path
         batch = request.batch
         try:
@@ -336,8 +340,9 @@ class WriteQuorum(NodeProtocol):
     def _count_with_objections(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
         """Counts an acknowledgement, but puts aside the writes for which it reports a greater stamp (V5).
 
-        Such objections count last, once no other owner is worth waiting for. If the other owners are enough, the SET need not
-        be written again, and must not be: an update may have read its value there.
+        Such objections count last, once no other owner is worth waiting for. If the other owners are enough for W, the SET is
+        not written again. An update may already have read its value at those owners, and a second write would undo that
+        update.
         """
         batch = request.batch
         shadowed = {request.positions[at] for at, _ in reply.higher}
@@ -373,7 +378,8 @@ class WriteQuorum(NodeProtocol):
             self._count(batch, request.owner, [i for i in positions if i not in spared])
 
     def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
-        """Adds a hidden SET to `batch.contested` if an update may have read it, and its result is not stored here yet (V5).
+        """Adds a hidden SET to `batch.contested` if an update may have read it, and that update's result is not stored at
+        this node yet (V5).
 
         `position` is the SET's index in the batch, and `at` its index in the reply. `objectors` is the number of owners that
         have reported a greater stamp.
@@ -466,8 +472,8 @@ class WriteQuorum(NodeProtocol):
         """Begins the plain SETs at these positions anew by consensus, because an owner has refused them as linearizable
         (V10).
 
-        This node did not know that their keys are linearizable or guarded. Other writes are left alone: their outcome is
-        unknown, unless enough owners have not known it, either.
+        This node did not know that their keys are linearizable, or are about to become so. Writes other than plain SETs are
+        left alone. They succeed if enough other owners acknowledge them, and otherwise their outcome is unknown.
         """
         for position in positions if batch.blind else ():
             version = versions.newest(batch.records[position])

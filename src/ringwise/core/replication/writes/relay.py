@@ -174,8 +174,8 @@ class Relay(NodeProtocol):
     def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
         """Returns whether a relayed write may go to `owner`, which has to be up. The coordinator must still be a member.
 
-        An owner that has restarted no longer knows which frames are obsolete. So it gets no write that was stamped before its
-        link to this node came up (V8).
+        An owner that has restarted can no longer recognise an old write, which could revive a deleted value. So an owner gets
+        no write that was stamped before its link to this node came up (V8).
         """
         is_member = link.peer not in self._topology.former
         # V7: the clock may have been set back.

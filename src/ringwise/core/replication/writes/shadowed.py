@@ -95,7 +95,8 @@ class ShadowedWrites(NodeProtocol):
         """Waits for the updates of the key that are under way, and then writes the hidden SET again.
 
         `may_be_earlier` says that a majority may have had the greater stamp before the SET began. Then the SET fails as
-        unknown if an update has replaced both writes. It also fails if the wait outlasts the request timeout.
+        unknown if an update has replaced both the SET and the write with the greater stamp, because the update may have read
+        either. The SET also fails if the wait outlasts the request timeout.
         """
         row_key = batch.row_keys[position]
         greater_stamp = batch.greater_stamps[position]
@@ -128,8 +129,9 @@ class ShadowedWrites(NodeProtocol):
     def _write_above(self, batch: WriteBatch, position: int) -> None:
         """Writes a hidden SET again above the greater stamp, after loading the key's record if necessary.
 
-        If a later write has replaced the SET, that write is raised instead, or the record is sent unchanged if nothing can
-        hide it. The SET fails as unknown if neither is safe.
+        If a later write has replaced the SET, that later write is repeated above the greater stamp instead. If the stamp
+        cannot hide the later write, this node's record is just sent again. The SET fails as unknown if a second write is not
+        safe, as when its client has given up or the key has become linearizable.
         """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
@@ -202,9 +204,11 @@ class ShadowedWrites(NodeProtocol):
         return None if write and write.has_ended_locally and replaced.replicas.distant else write
 
     def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Remembers that these writes have ended at a majority of this data centre alone.
+        """Remembers that the writes at these positions have succeeded at a majority of this data centre alone, so that they
+        are never written again with a newer stamp.
 
-        It does so only while a SET is under way that waits for other data centres, and that they may have replaced.
+        It does so only while a SET that waits for other data centres is under way, because one of these writes may have
+        replaced that SET.
         """
         if self._loading or any(sent.blind and not sent.replicas.distant for sent in self._batches.sent.values()):
             for position in () if batch.below_majority else positions:
@@ -213,9 +217,11 @@ class ShadowedWrites(NodeProtocol):
                     self._timer.at(self._next_generation_ms)
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Remembers these ended writes for a while, because a greater stamp can hide them.
+        """Remembers the finished writes at these positions for a while, because a greater stamp at another owner may still
+        hide them.
 
-        It does so only while a SET is under way that they may have replaced, and that may have to be written again.
+        It does so only while a SET is under way that may have to be written again. If one of these writes has replaced that
+        SET, the write is repeated in its place.
         """
         if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
             for position in positions:
@@ -241,10 +247,12 @@ class ShadowedWrites(NodeProtocol):
 def find_replacement(
     record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
 ) -> Sibling | None:
-    """Returns the live version in `record` that took the place of `replaced`, or None if no greater stamp can hide it.
+    """Returns the live version in `record` that has taken the place of the version `replaced`. Returns None if there is none,
+    or if no greater stamp at another owner can hide it.
 
-    `find_write` returns the write of a dot if a greater stamp can hide that write. A SET replaces everything, so the latest
-    SET is preferred. Of other writes, the last one took the place.
+    `find_write` returns the write with a given dot, but only if a greater stamp can hide that write. The latest SET is
+    preferred, because a SET replaces all versions. Otherwise the result is the latest other write that has removed
+    `replaced`.
     """
     sets: list[Sibling] = []
     others: list[Sibling] = []

@@ -191,7 +191,8 @@ class WriteCoordinator(NodeProtocol):
         """Begins a write that may have a causal context or a content type, or be a deletion. The sink gets the outcome.
 
         Like `put`, it may forward the write or hand it to consensus. `stamp` comes from the node that has forwarded the
-        write. The context of a client may be from the future only if the key is, too (V7).
+        write. The write fails if a client's context has a stamp too far in the future, unless the key's record already has a
+        stamp as great (V7).
         """
         if level.linearizable:
             self._linearizable.write(key, write, level, sink, index, bucket)
