@@ -103,9 +103,10 @@ class Acknowledgements(NodeProtocol):
             self._refuse(*self._unsynced.popleft()[1:])
 
     def _refuse(self, writes: list[WriteBatch], replies: Replies) -> None:
-        """Withdraws this node's votes for these writes, and sends refusals in the place of these replies (S3).
+        """Turns the acknowledgements that wait for the commit log into refusals, because the log has failed (S3).
 
-        The log has failed, so this node acknowledges nothing that relies on it, and shows no value that should be synced.
+        For `writes`, which this node coordinates, its own copy does not count towards W. Each of the `replies` to peers is
+        replaced by a refusal. That includes replies to reads whose values had to be synced first.
         """
         self._write_quorum.give_up_log(writes)
         for link, reply in replies:

@@ -121,8 +121,8 @@ class BucketView:
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
         """Begins a write in this bucket that may have a context, a content type, flags or an expiry.
 
-        With `if_current`, or without a context in a grouped bucket, it runs as a step, and the sink gets `updated` instead of
-        `stored`.
+        A value without an expiry gets the bucket's time to live. With `if_current`, or without a context in a grouped bucket,
+        the write runs as a read-modify-write under the key's lease, and the sink gets `updated` instead of `stored`.
         """
         if self.bucket.rules.cache_ms:
             self.recent.forget(key)

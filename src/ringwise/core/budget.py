@@ -73,11 +73,15 @@ class Account:
 
     @property
     def share(self) -> float:
-        """Returns the share of the time that this job earns at present, including its `extra` share."""
+        """Returns the fraction of the node's time that this job earns at present: its part of the common budget, plus
+        `extra`.
+
+        The job itself sets `extra` when its work is urgent, or the node has time to spare.
+        """
         return self._share + self.extra
 
     def spend(self, took_ms: float) -> None:
-        """Takes `took_ms` from the balance, and divides the share of the time anew among the jobs that are in debt."""
+        """Takes `took_ms` from the balance, and divides the node's budget anew among the jobs whose balance is negative."""
         for each in self._all:
             each._update()
         self._balance_ms = max(-DEBT_MS_MAX, self._balance_ms - took_ms)

@@ -69,9 +69,10 @@ class NodeConfig:
 
     @property
     def update_lag_ms(self) -> int:
-        """Returns by how many milliseconds an update is dated back.
+        """Returns by how many milliseconds the stamp of a read-modify-write is set back from the present time.
 
-        A plain SET that the update has not seen may be under way for so long, and has to count as later (R11).
+        A plain SET may be on its way for that long. If the read-modify-write has not seen the SET, the SET has to get the
+        greater stamp, so that it is not overwritten (R11).
         """
         return min(self.request_timeout_ms, self.collect_after_ms // 2 or self.request_timeout_ms)
 

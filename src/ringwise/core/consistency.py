@@ -135,9 +135,10 @@ def without_fallbacks(level: Level) -> Level:
 
 @lru_cache(maxsize=256)
 def with_sync(level: Level, n: int) -> Level:
-    """Returns the level for a step at `level` that uses a linearizable key beside other keys.
+    """Returns the level for a `MULTI` or script that was asked to run at `level`, and uses a linearizable key beside other
+    keys.
 
-    It needs at least a majority, and the owners answer only with what is on their disks.
+    The result needs at least a majority of the `n` owners, and they answer only with what is synced to their disks.
     """
     both = covering((STRONG, level), n, True)
     if level.synced or (both.r == both.w == MAJORITY and both.read_scope == both.write_scope == EVERYWHERE):
@@ -147,17 +148,19 @@ def with_sync(level: Level, n: int) -> Level:
 
 @lru_cache(maxsize=256)
 def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Level:
-    """Returns a level that keeps the promises of all `levels`, for a step that combines commands at these levels.
+    """Returns a level that gives the guarantees of all `levels`, for a transaction that combines commands at these levels.
 
-    That is the first of them that does, or else the weakest level with enough owners and without fallback nodes. The latter
-    may lack `repair`, which a step does anyway (R2). `n` is the number of owners.
+    That is the first of `levels` that gives them all. If none does, it is the weakest level with enough of the `n` owners and
+    without fallback nodes. That level may lack read repair, which a transaction does anyway (R2).
     """
 
     def is_enough(count: int, scope: int, asked: int, asked_scope: int, is_sloppy: bool) -> bool:
-        """Returns whether `count` owners in `scope` give all that `asked` owners in `asked_scope` promise.
+        """Returns whether waiting for `count` owners in `scope` guarantees all that waiting for `asked` owners in
+        `asked_scope` does.
 
-        A majority of all owners need not meet that of a data centre. A sloppy level promises a local majority only while the
-        owners nearby answer, and these are asked first.
+        A wider scope is not always enough, because a majority of all owners need not include a majority in this data centre.
+        It is enough if the asked level `is_sloppy`: that promises a local majority only while the local owners answer, and
+        these are asked first.
         """
         is_implied = asked == 1 or (asked_scope == LOCAL and (is_sloppy or not spans_datacenters))
         is_as_wide = is_implied or count == ALL_OWNERS or scope in (asked_scope, EACH)
@@ -184,7 +187,7 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
 
 @lru_cache(maxsize=256)
 def with_majority(level: Level, n: int, spans_datacenters: bool) -> Level:
-    """Returns the level at which to run a step that needs a majority of all owners, if its client has asked for `level`."""
+    """Returns the client's `level`, raised if necessary so that it reads from and writes to a majority of all `n` owners."""
     both = covering((level, STRONG), n, spans_datacenters)
     return RAISED_QUORUM if both is STRONG and (level.sloppy or level.is_raised) else both
 

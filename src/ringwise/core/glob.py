@@ -43,9 +43,10 @@ def _expression(element: _Element) -> bytes:
 
 
 def _automaton(runs: list[list[_Element]]) -> Matches:
-    """Returns a Shift-And automaton that matches keys against a pattern, given as the runs between its stars.
+    """Returns a function that matches keys against a pattern by the Shift-And algorithm.
 
-    Bit n of its state says that the first n elements match the key so far.
+    `runs` are the parts of the pattern between its stars, each a list of elements that match one byte. Bit n of the
+    automaton's state says that the first n elements match the key so far.
     """
     edges = [0] * 257
     stars = 0

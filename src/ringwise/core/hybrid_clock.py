@@ -33,11 +33,11 @@ def wall_of(stamp: int) -> int:
 
 
 def stamp_above(greatest: int, stamp: int) -> int:
-    """Returns the stamp for a new write to a key whose greatest stamp is `greatest`: `stamp` if that is greater, else one
-    above.
+    """Returns the stamp for a new write to a key whose greatest stamp is `greatest`, given the clock's present `stamp`.
 
-    If the key is from the future, the low bits of the result count the milliseconds of the wall clock. So of two writes that
-    do not know of each other, the later one still wins, while the wall clock catches up with the key.
+    That is `stamp` if it is greater, and otherwise normally `greatest` + 1. If `greatest` is far in the future, the step
+    above it is chosen so that the low bits of the result follow the milliseconds of the wall clock. Of two writes that do not
+    know of each other, the later one then still wins.
     """
     if stamp > greatest:
         return stamp
@@ -91,7 +91,8 @@ class HybridClock:
     def next_us(self, wall_ms: int) -> int:
         """Returns the present time in microseconds since 1970, and advances the clock past it.
 
-        The time is later than all that this clock has returned, and than those of the clocks whose stamps it has seen.
+        The result is later than every earlier result, and no earlier than any stamp that this clock has seen from other
+        nodes.
         """
         time_us = -(-max(self.last, stamp_at(wall_ms)) * 1000 >> LOGICAL_BITS)  # rounded up
         self.last = stamp_at(time_us) // 1000 + 1

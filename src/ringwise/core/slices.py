@@ -157,7 +157,8 @@ class Slices:
     def go_on(self) -> float:
         """Gives the paused work its next time slices. Returns SOON if some is still paused, and otherwise infinity.
 
-        Work that has paused only once comes first, because it may be short, and only have found the time used up.
+        Work that has paused only once comes first. It may be short work, which had to pause only because other work had used
+        up the turn's time.
         """
         for queue in (self._new, self._under_way) if self._new or self._under_way else ():
             end_ms = self.clock_ms() + SLICE_MS

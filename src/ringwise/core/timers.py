@@ -115,7 +115,8 @@ class Timers:
             self.enqueue(timer)
 
     def forgotten(self, effects: Callable[[], object]) -> list[str]:
-        """Runs the timers that are not set, and returns the names of those that had work, which should have set them.
+        """Runs the timers that are not set, and returns the names of those that had work to do, which some code has forgotten
+        to wake.
 
         A timer had work if it returns a deadline, or changes the result of `effects`. The simulator uses this as a check.
         """

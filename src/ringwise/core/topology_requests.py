@@ -313,7 +313,8 @@ class TopologyRequests(NodeProtocol):
     ) -> None:
         """Proposes a change of the members, or fails at once with VotersDown if no majority of the voters is up.
 
-        Without a majority, any other advice would lead nowhere, so that is said first.
+        That error comes before any other reason to refuse the change, because the operator can remedy nothing else without a
+        majority.
         """
         document = self._topology.document
         if document is not None and self._paxos.voters_up < document.majority():
@@ -395,10 +396,10 @@ class TopologyRequests(NodeProtocol):
         return not self._lacking(slots, epoch)[0]
 
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
-        """Returns how many owners need the document of this epoch and how many have it, for the owners furthest from a
-        majority.
+        """Returns how many owners must have the document of this epoch, and how many have it, for the worst of these slots.
 
-        Returns (0, 0) if a majority has it for each of the slots, in each data centre.
+        Each slot needs a majority of its owners in each data centre, and the worst is the one furthest from that. Returns (0,
+        0) if all slots have their majorities.
         """
         worst = 0, 0
         for number in sorted(self._topology.set_sizes(slots)):

@@ -32,9 +32,11 @@ RESUMING_MS = 250.0
 
 
 class TurnClock:
-    """The time of the present turn, and what the node knows of its own slowness and of clock skew.
+    """The time of the present turn of the event loop, and what the node knows of its own slowness and of clock skew.
 
-    `wall_ms` has the milliseconds since 1970, for stamps and expiry. `now_ms` is monotonic, for deadlines.
+    `wall_ms` has the milliseconds since 1970, for stamps and expiry. `now_ms` is monotonic, for deadlines. `slowness` is a
+    factor from 1 up by which the node prolongs its timeouts while its timers run late. `uncertainty_ms` is how far the
+    members' clocks may be off.
     """
 
     __slots__ = (
@@ -126,9 +128,10 @@ class TurnClock:
             self._resumed_ms = self.now_ms
 
     def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
-        """Notes the factor by which a peer at long work prolongs its timeouts, so that this node waits as long for answers.
+        """Notes the `slowness` that a peer reports during long work, so that this node prolongs its own timeouts by that
+        factor.
 
-        The factor counts until that peer's next message is overdue.
+        The factor counts for `slowness` times `timeout_ms`, unless the peer reports it again.
         """
         slowness = min(SLOWNESS_MAX, slowness)
         earlier, until_ms = self._peer_slowness
@@ -142,19 +145,28 @@ class TurnClock:
         return slowness if slowness > self.slowness and self.now_ms < until_ms else self.slowness
 
     def choose_sleep_ms(self, *, awaits_answers: bool) -> float:
-        """Returns how long the timers may rest after this run: not at all if the node is slow and awaits answers.
+        """Returns the longest time until the next run of the timers: 0 if the node is slow and awaits answers, and else
+        `sleep_ms_max`.
 
-        If idle nodes watched their slowness as closely, many of them on one machine would keep each other slow.
+        Frequent runs measure the node's slowness closely. A node that awaits nothing does without that, or many such nodes on
+        one machine would keep each other slow.
         """
         self._slept_ms = 0.0 if awaits_answers and self.slowness > SLOW_FROM else self.sleep_ms_max
         return self._slept_ms
 
     def note_pause(self) -> None:
-        """Makes the next run of the timers count as the end of a pause too long for `slowness`, whatever its delay is."""
+        """Makes the next run of the timers count as the end of a long pause of the process, however little that run is
+        delayed.
+
+        `is_resuming` is then true for a while.
+        """
         self._was_paused = True
 
     def note_standstill(self, ended_ms: float, old_input_until_ms: float) -> None:
-        """Notes a pause that has lasted for longer than a request timeout."""
+        """Notes that the process was paused for longer than a request timeout, until `ended_ms`.
+
+        Requests that clients have sent during the pause, and may have given up, can still arrive until `old_input_until_ms`.
+        """
         self.pause_ended_ms = ended_ms
         self.old_input_until_ms = max(self.old_input_until_ms, old_input_until_ms)
 
@@ -170,11 +182,18 @@ class TurnClock:
 
     @property
     def slowest_ms(self) -> int:
-        """Returns a wall-clock time that all clocks have reached, even those that were once slow, had they not been set right."""
+        """Returns `wall_ms` minus the greatest amount by which a member's clock is off, or is remembered to have been behind.
+
+        So every clock has reached this time, and would have reached it even if a slow clock had never been corrected.
+        """
         return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
 
     def lag_ms(self, written_ms: int) -> int:
-        """Returns how far behind a clock may be that computed an expiry at the time `written_ms`, had it not been set since."""
+        """Returns by how many milliseconds a member's clock may have been slow when it computed an expiry at the time
+        `written_ms`.
+
+        That includes slow clocks that have been corrected since, and is at least `uncertainty_ms`.
+        """
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
     def skewed(self, right_ms: float, skew_ms: float) -> None:

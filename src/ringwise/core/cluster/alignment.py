@@ -48,8 +48,8 @@ class Alignment:
 
     @property
     def parts(self) -> int:
-        """Returns the greatest number of sets of owning processes into which one set of machines is divided, apart from
-        rounding.
+        """Returns how many distinct sets of processes, at most, own the slots of one set of machines after `divide`. Rounding
+        may add a few.
         """
         return len({each for boundaries in self._boundaries for each in boundaries})
 
@@ -75,8 +75,9 @@ class Alignment:
 
 
 def _interleaved(slots: Iterable[int], kinds: Sequence[Hashable]) -> list[int]:
-    """Returns the slots in an order that spreads each kind evenly. `kinds[slot]` is a slot's kind; equal kinds keep their
-    order.
+    """Returns the slots in an order in which the slots of each kind are evenly spaced.
+
+    `kinds[slot]` is any value by which the caller classifies a slot. Slots of the same kind keep their order.
     """
     by_kind: dict[Hashable, list[int]] = {}
     for slot in slots:

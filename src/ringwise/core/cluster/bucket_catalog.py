@@ -91,8 +91,8 @@ class Bucket:
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
         """Updates the bucket from new rules, which after a flush include a new prefix for its row keys.
 
-        `default` is the cluster's default consistency level. The watchers are called if it or the bucket's own level has
-        changed.
+        `default` is the cluster's default consistency level. If that default or the bucket's own level has changed, the
+        callbacks in `watchers` are called.
         """
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
         self.rules = rules
@@ -110,9 +110,10 @@ class Bucket:
                 watcher()
 
     def group_of(self, key: bytes) -> bytes:
-        """Returns the name of the key's group: the keys that one atomic step can use together (R12).
+        """Returns the name of the key's group: the keys that one `MULTI` or script can change atomically under one lease
+        (R12).
 
-        The name is the key's hash tag, or else the key itself. In a grouped bucket, it is b"" for all keys.
+        The name is the key's hash tag, or else the key itself. A *grouped* bucket is one single group, whose name is b"".
         """
         return b"" if self.grouped else tag_of(key)
 
@@ -151,7 +152,10 @@ class Bucket:
             raise NoSuchBucket(self.label)
 
     def no_room(self) -> OverQuota | DisksFull:
-        """Returns the error for a write that would add data while the bucket is full, here or on the node of the client."""
+        """Returns the error for a write that would add data to this bucket while it is full.
+
+        That is OverQuota if the bucket has a quota and does not lack disk space, and otherwise DisksFull.
+        """
         quota_mb = self.rules.quota_mb
         return OverQuota(self.label, quota_mb) if quota_mb and not self.lacks_disk else DisksFull(self.label)
 

@@ -132,9 +132,10 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
 
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
-    """Returns a bucket's rules with the settings applied. A new engine, or becoming grouped, first brings its own defaults.
+    """Returns a bucket's rules with the settings applied. Raises ChangeRefused if the resulting rules are invalid.
 
-    Raises ChangeRefused if the resulting rules are invalid.
+    If the settings change the engine, or make the bucket grouped, the defaults of that kind of bucket are applied first, and
+    the settings then override them.
     """
     if settings.grouped and not is_grouped(rules.number):
         rules = structs.replace(rules, conditions="ordered", r=rules.r or STRONG.name, w=rules.w or STRONG.name)
@@ -273,7 +274,11 @@ def drop(document: Document, label: str) -> Document:
 
 
 def flush_all(document: Document) -> Document:
-    """Returns the next topology document, in which every bucket is empty, because it has its next incarnation."""
+    """Returns the next topology document, in which every bucket is flushed.
+
+    Each bucket gets its next incarnation, a generation number that is part of its row keys, so its earlier rows no longer
+    count.
+    """
     return with_rules(document, [next_incarnation(rules) for rules in document.all_buckets()])
 
 

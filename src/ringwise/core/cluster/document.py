@@ -132,8 +132,9 @@ class Route(NamedTuple):
 
     @property
     def present(self) -> Route:
-        """Returns the route cut down to what decides where the slot is stored now: the current owners, and the next if a move
-        has begun.
+        """Returns the route without the moves that have not begun.
+
+        The result has the current list of owners, and also the next list if the slot is already moving to it.
         """
         count = 1 if self.phase == PLANNED else 2
         return self if len(self.lists) == count else Route(self.lists[:count], self.phase)
@@ -169,7 +170,7 @@ class Changes:
 
     @cached_property
     def _ends(self) -> list[int]:
-        """Returns, for each run, the number of the first slot after it."""
+        """Returns, for each run of adjacent slots with the same epoch, the number of the first slot after that run."""
         return list(accumulate([count for count, _ in self._runs]))
 
 

@@ -67,18 +67,19 @@ def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules
 
 
 def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> Document | None:
-    """Returns the next topology document, in which a node has joined or a member has a new address. Returns None if nothing
+    """Returns the next topology document, in which a node has joined or a member has a new address, or None if nothing
     changes.
 
-    A node with the name of a member, but another id, stands for a lost directory. While the cluster is forming, it replaces
-    the member if it has the same address, because the old process cannot be running then. Another address means that two
-    nodes have the same name by mistake. In a formed cluster, the member must first be declared lost (`declare_lost`). Such
-    conflicts raise ChangeRefused.
+    A node with the name of a member, but another id, claims to succeed that member, whose data directory is lost. In a formed
+    cluster, it replaces the member only after `declare_lost`. While the cluster is forming, it replaces the member if it has
+    the same address, because the old process cannot be running then. Another address means that two nodes have the same name
+    by mistake.
 
-    A node without a name gets one here, which is unique because Paxos decides on the document.
+    Raises ChangeRefused for such a conflict of names, and for others: the node is a former member, has the address of another
+    member, has changed its name or data centre, or is invalid or has no room in the cluster.
 
-    While the cluster is forming, the `waiting` nodes join in the same document, because each document needs a plan of all
-    slots.
+    A node without a name gets one here, which is unique because Paxos decides on the document. While the cluster is forming,
+    the `waiting` nodes join in the same document, because each document needs a plan of all slots.
     """
     member = _with_name(document, member)
     _check(member)
@@ -130,8 +131,8 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
 def raise_format(document: Document) -> Document | None:
     """Returns the next topology document with a newer format, or None if it already has this version's format (T6).
 
-    A document that is older than the previous release first gets that release's format, which does not wait for members that
-    are down.
+    A document whose format is older than that of the previous release is raised only to that release's format, because this
+    much is allowed even while members are down. A later call raises it to this version's format.
     """
     if document.format < FORMAT_BEFORE:
         return document.successor()

@@ -44,10 +44,10 @@ class Forming:
         self.resume()
 
     def observe_epoch(self, epoch: int) -> None:
-        """Notes a member's epoch. If the epoch is so far ahead that it was imposed without a vote, operations wait for that
-        document.
+        """Notes another member's epoch, and holds this node's operations back if that epoch is far ahead of its own.
 
-        This node may have been removed in it (T8).
+        Such an epoch belongs to a topology document that was imposed without a vote, and which may have removed this node
+        (T8). The operations wait until that document has arrived.
         """
         if self._topology.epoch and epoch >= self._topology.epoch + IMPOSED_EPOCHS // 2:
             self._imposed_epoch = epoch
@@ -69,8 +69,9 @@ class Forming:
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
-        """Works out again whether reads and writes must wait. If reads need not, it runs the queued operations, before newer
-        ones can.
+        """Works out again whether reads and writes must wait, and runs the queued operations if reads no longer have to.
+
+        So the queued operations run before any newer ones. A write that still has to wait queues itself again.
         """
         is_unformed = bool(self._topology.epoch) and not self._takes_writes
         self.holds_reads = self.is_unsure or (is_unformed and self._is_proposing)

@@ -66,10 +66,10 @@ class Joining:
         return not self._seeds or sender in self._seeds or sender in self._callers
 
     def requests(self, member: Member, nodes: int, now_ms: float) -> list[tuple[NodeId, Join]]:
-        """Returns the Join requests that are due now, each with its receiver. They go to one seed at a time, and to the
-        would-be founder.
+        """Returns the Join requests that are due now, each with its receiver.
 
-        `nodes` is the number of processes for which this node votes (`--processes`).
+        One goes to a seed, and the seeds take turns. Once all seeds answer, another goes to the seed with the least id, as a
+        vote for it to found the cluster. `nodes` is the number of processes for which this node votes (`--processes`).
         """
         if self._began_ms is None or now_ms < self._ask_ms:
             return []
@@ -90,11 +90,12 @@ class Joining:
             self._votes[request.member.host, request.member.peer_port] = _Vote(request, now_ms)
 
     def founders(self, expected: int, nodes: int, now_ms: float) -> list[Member] | None:
-        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now. Otherwise
-        returns None.
+        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now, and else
+        None.
 
-        It founds if it is the seed with the least id, no member of a cluster has dialled it, and all other seeds have voted.
-        The votes, with `nodes` for this node, must also stand for `expected` nodes.
+        It founds if it is the seed with the least id, it has waited for LISTEN_MS, no member of a cluster has dialled it, and
+        all other seeds have voted. Also, the voters and this node together must have at least `expected` processes, of which
+        this node has `nodes`.
         """
         view = self._view()
         if view[:1] != [self._me] or self._callers or self._began_ms is None or now_ms - self._began_ms < LISTEN_MS:

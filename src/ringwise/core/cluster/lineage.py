@@ -33,7 +33,11 @@ NO_DISK_MARK = DiskMark(b"", 0)
 
 
 class Lineage(msgspec.Struct, array_like=True, frozen=True):
-    """What a directory stores about its own history, and about those of the other members."""
+    """What a data directory stores about its own history, and about those of the other members.
+
+    The history consists of *disk marks*: values of a counter that a member saves every few seconds and tells its peers. A
+    *run* is an unbroken series of disk marks with one random id, which ends at the latest when the process does.
+    """
 
     runs: tuple[DiskMark, ...] = ()  # It has the last disk mark of each run, with the oldest first.
     forgotten: int = 0  # The runs up to this counter were dropped.
@@ -60,8 +64,9 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         return lineage.contains(self.known.get(member, NO_DISK_MARK))
 
     def with_disk_mark(self, run: bytes) -> Self:
-        """Returns the lineage with the next disk mark added, for the process run with the id `run`. Only the last RUNS_MAX
-        runs are kept.
+        """Returns the lineage with the next disk mark added to the run with the id `run`, which may be a new run.
+
+        Only the last RUNS_MAX runs are kept.
         """
         earlier = self.runs[:-1] if self.last.run == run else self.runs
         runs = (*earlier, DiskMark(run, self.last.counter + 1))
@@ -117,10 +122,10 @@ class Overtaken(Undecided):
 
 
 def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether this member and the peers that have answered are a majority, of all members or of those in its data
-    centre.
+    """Returns whether the member `me` may begin a new run, that is, a new series of disk marks.
 
-    At least one peer in that majority must have answered.
+    It may if it and the peers that have `answered` are a majority of all members, or of the members in its data centre. That
+    majority must include at least one peer.
     """
     local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}
     counts = ((len(group & set(answered)), len(group)) for group in (set(datacenter_of), local))
@@ -128,11 +133,11 @@ def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mappi
 
 
 def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:
-    """Compares the histories of two nodes' directories. Returns None if they fit, or else the kind of copy and the node that
-    is it.
+    """Compares the histories of two nodes' directories, to find out whether one of them is a copy.
 
-    A directory that lacks a disk mark which the other node knows is `Outdated`. If both lack one, each node calls the other
-    `Forked`. In all other cases, both nodes get the same answer.
+    Returns None if neither is, and otherwise the kind of copy and the id of the node that runs on it. A directory that lacks
+    a disk mark which the other node has heard from its member is `Outdated`. If both directories lack one, each node calls
+    the other `Forked`. In all other cases, both nodes get the same answer.
     """
     accepts = mine.accepts(peer, theirs)
     is_accepted = theirs.accepts(me, mine)

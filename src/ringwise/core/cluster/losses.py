@@ -30,7 +30,7 @@ def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
     datacenter_of = {member.id: member.dc for member in document.members}
 
     def has_majority(owners: PreferenceList) -> bool:
-        """Returns whether the lost owners are a majority of a slot's owners in any data centre (R10)."""
+        """Returns whether, in any data centre, a majority of these owners of a slot is lost or has no data (R10)."""
         everybody = Counter(datacenter_of[owner] for owner in owners)
         gone = Counter(datacenter_of[owner] for owner in owners if owner in empty)
         return any(2 * count > everybody[datacenter] for datacenter, count in gone.items())
@@ -76,8 +76,9 @@ def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
 def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
     """Returns whether empty nodes could replace these lost members, and then be filled with data.
 
-    They cannot if `needs_recovery` holds, or if a move could never end, since a replacement waits for all moves. A move that
-    has switched ends when enough of its earlier owners have heard of the switch, which removed and lost owners never do.
+    They cannot if `needs_recovery` holds. Nor can they if a slot move could never end, because a replacement waits for all
+    moves. A move whose new owner already answers reads ends only when enough of the slot's earlier owners have confirmed that
+    they know this, and removed or lost owners never confirm.
     """
     silent = document.former_ids.union(lost)
     datacenter_of = {member.id: member.dc for member in document.members}

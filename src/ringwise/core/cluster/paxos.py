@@ -337,9 +337,10 @@ class Paxos:
         return self._promised is None or ballot >= self._promised
 
     def _finish_abandoned(self, now_ms: float) -> None:
-        """Proposes the document that this voter has accepted again, if no decision has arrived for a long time.
+        """Repeats the proposal of a document that this voter has accepted, if no decision on it has arrived for a long time.
 
-        Perhaps only the proposer knew of the decision, and has died, or has left the cluster and will not come back (T4).
+        The document may have been decided, while only its proposer knew that, and the proposer may have died or left the
+        cluster for good (T4).
         """
         document = self.topology.document
         if self._accepted is None or self._proposals or document is None:
@@ -543,8 +544,10 @@ class Paxos:
             self.outbox.append((peer, Learn(self._document)))
 
     def _resume_proposals(self, document: Document, now_ms: float) -> None:
-        """Reports success to the first queued proposal if the new document is the one that it sent. Then starts the next
-        ballot.
+        """Reports success to the first queued proposal if the newly decided `document` is the one that this proposal asked
+        for.
+
+        In any case, it then starts a ballot for the first proposal that is still queued.
         """
         if self._proposals and self._proposals[0].sent == self._document:
             self._proposals.pop(0).done(document)

@@ -195,8 +195,10 @@ def count_of_sets(members: Sequence[Member], copies: int) -> int:
 def can_have_sets(members: Sequence[Member], copies: int) -> bool:
     """Returns whether the layout of racks and hosts allows a table with few distinct sets of owners.
 
-    Each node must be able to replace any other node of its rack, and need no slots from other racks. Otherwise few sets leave
-    too little choice: a change of the members would move a fifth more slots than necessary.
+    That needs more than one copy, and either exactly one rack for each copy, or a single rack. A single rack must have one
+    host, one host for each copy, or one host for each member. Then each node can replace any other node of its rack, and
+    needs no slots from other racks. In other layouts, few sets leave the planner so little choice that a change of the
+    members would move a fifth more slots than necessary.
     """
     racks = len(set(_racks(members)))
     hosts = len(set(_hosts(members)))
@@ -388,11 +390,11 @@ class _Planner:
         self._wrap_around(self.lists[len(dealt) :], most)
 
     def _wrap_around(self, lists: Sequence[list[int]], most: Sequence[int]) -> None:
-        """Fills these empty lists node by node, giving each node as many as `most` allows: first positions first, then second
-        positions, and so on.
+        """Fills these empty preference lists node by node, until each node's load has reached its entry in `most`.
 
-        This is McNaughton's rule (1959), with which each node adds at most one set of owners. Where a node does not fit, a
-        gap stays.
+        It fills the first position of all lists, then the second position of all lists, and so on. This is McNaughton's rule
+        (1959), with which each node adds at most one distinct set of owners. A position stays empty if the node whose turn it
+        is does not fit there.
         """
         places = ((nodes, position) for position in range(self.copies) for nodes in lists)
         for node in sorted(range(len(self.members)), key=lambda node: (self.racks[node], self.hosts[node], node)):
@@ -401,11 +403,11 @@ class _Planner:
                     self.place(nodes, position, node)
 
     def walk(self, most: Sequence[int]) -> None:
-        """Fills each gap in the lists with the first node clockwise on the ring that fits, and holds fewer slots than `most`
-        allows.
+        """Fills each empty position in the preference lists with the first node clockwise on the ring that fits and has room.
 
-        If all such nodes are full, the least overloaded node is taken. All slots of a segment of the previous table start
-        from its first slot, so that the virtual nodes within the segment do not split it.
+        A node has room while it holds fewer slots than its entry in `most`. If no node that fits has room, the least
+        overloaded one is taken. Adjacent slots that had the same owners (a segment, runs.py) all walk from their first slot,
+        so that they get the same new owners.
         """
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
         loads = self.loads
@@ -450,9 +452,10 @@ class _Planner:
 
         @lru_cache(maxsize=16)  # in a small cluster, the same few nodes are looked up again and again
         def near(node: int) -> list[int]:
-            """Returns all slots, sorted by how soon a clockwise walk from their segment reaches the node.
+            """Returns all slots, first those that lie closest before one of the node's virtual nodes on the ring.
 
-            In a large cluster, the slots of one set of owners stand together, so that a node that joins adds few sets.
+            The slots of a segment, which are adjacent and have the same owners, stay together. In a large cluster, so do all
+            slots with the same set of owners, so that a node that joins adds few new sets.
             """
             member = self.members[node]
             slots = self.slots
@@ -527,8 +530,9 @@ class _Planner:
 class _Balancer:
     """Moves slots between nodes until the load of each is within its bounds, by augmenting paths.
 
-    `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists slots, the best first, and
-    those of a segment in a row. `segments` has the segment of each slot.
+    A *segment* is a range of adjacent slots with the same owners, which should move together; `segments` has that of each
+    slot. `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists the slots in the order
+    in which the node should get them, with those of a segment in a row.
     """
 
     def __init__(
@@ -569,11 +573,11 @@ class _Balancer:
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
-        """Gives the receiver slots until its load reaches its `bound`, taking them from the nodes that are furthest above
-        their shares.
+        """Gives the receiver slots until its load reaches its `bound`, taking them from the nodes furthest above their
+        shares.
 
-        Only nodes above their `bound` give. One node gives a whole segment if it can; with a choice for each slot, equally
-        loaded nodes would take turns.
+        Only nodes above their own `bound` give. The same node gives all slots of a segment if it can, because otherwise
+        equally loaded nodes would take turns, and so split the segment.
         """
         loads = self.loads
         shares = self.shares

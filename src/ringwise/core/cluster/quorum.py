@@ -95,8 +95,9 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     def votes(self, nodes: Collection[NodeId], reading: bool = False) -> int:
         """Returns how many votes the answers of these nodes are worth.
 
-        If each data centre needs its own majority, no data centre counts for more than that majority. With `reading`, each
-        node has shown a copy, which counts without its partner in a move, and also on a fallback node.
+        The two nodes between which the slot moves have one vote, which counts only if both have answered. With `reading`,
+        every node in `nodes` counts as one vote instead, even a fallback node, because each has shown its copy. If each data
+        centre needs its own majority, no data centre counts for more than that majority.
         """
         # hot path
         if not self.parts:
@@ -120,8 +121,8 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         """Returns whether the votes of these nodes are a majority of the owners, and of each data centre if each needs its
         own.
 
-        If a removal has left no majority, all surviving owners together count as a majority. They share an owner with each
-        earlier majority of which anything is left (T7).
+        If so many owners were removed that no majority is left, all surviving owners together count as a majority. That is
+        safe, because they overlap with every earlier majority that still has a surviving owner (T7).
         """
         if self.parts:
             # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.

@@ -42,8 +42,8 @@ class SavedBuckets(msgspec.Struct, frozen=True):
 def layout_of(document: Document) -> str:
     """Returns a hash of the members and the owners in a document. All snapshots of a backup must have the same hash.
 
-    Buckets, users and libraries may change between the snapshots, as keys do. The newest document then counts. For a document
-    from before 0.6.0, it returns the epoch.
+    The hash leaves out buckets, users and libraries, which may change between the snapshots, as keys do. A restore takes them
+    from the newest document. For a document from before 0.6.0, the result is the epoch as text.
     """
     if not document.allows(Format.BACKUP_LAYOUTS):
         return str(document.epoch)
@@ -88,9 +88,11 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
 
 
 def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> Document | None:
-    """Returns the document that opens a restored cluster to clients, or None if the cluster is open. Raises ChangeRefused.
+    """Returns the next topology document, which opens a restored cluster to clients, or None if the cluster is open already.
 
-    The `saved` users come only now, since their rules could lock the restore out. Those of the new cluster stay as they are.
+    It adds the backup's ACL users (`saved`), except those whose names the new cluster has. They come only now, because their
+    rules could have denied the restore its access. Raises ChangeRefused if the restore of this backup has not begun, or the
+    users exceed a limit.
     """
     if document.formed:
         return None

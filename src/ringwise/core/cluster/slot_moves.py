@@ -220,8 +220,9 @@ def _without_members(
 ) -> Document:
     """Returns the next topology document, in which these members are former members, and pending moves are cancelled.
 
-    With `shares`, the other owners of their slots must first share their records with each other. That is also required if a
-    whole data centre ends, N is changing, or such sharing is under way (T7).
+    With `shares`, the document also asks the other owners of the removed members' slots to send each other their records
+    first. It does so even without `shares` if a whole data centre ends, N is changing, or an earlier exchange of this kind is
+    unfinished (T7). Raises ChangeRefused if all other members are leaving.
     """
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
@@ -401,9 +402,11 @@ def end_copying(document: Document, *nodes: NodeId) -> Document | None:
 
 
 def end_moves(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, in which the earlier owners are out of the slots that have switched to these nodes.
+    """Returns the next topology document, which ends the moves of the slots for which these nodes, as new owners, answer
+    reads.
 
-    The nodes also begin to copy their next slots. Returns None if no slot has switched to them.
+    The earlier owners then no longer get the writes of those slots, and the nodes begin to copy their next slots. Returns
+    None if there is no such move.
     """
     return _next_step(document, partial(_ended, lambda lists: _arriving(lists) in nodes), *nodes)
 
@@ -567,10 +570,11 @@ class _TableBuilder:
         return bool(slots)
 
     def cancel(self, lost: NodeId | None = None, *, is_removed: bool = False) -> None:
-        """Cancels all moves, except those whose new owner already answers reads and is not the node `lost`.
+        """Cancels the planned and running moves of all slots, so that each slot keeps its current owners.
 
-        With `is_removed`, such a move away from `lost` ends at once. An owner that was leaving a slot without a successor
-        gets its vote back, because it has had all writes meanwhile.
+        A move whose new owner already answers reads goes on, unless that new owner is `lost`. If its earlier owner is `lost`,
+        and `is_removed` is set, it ends at once. An owner that was leaving a slot without a successor gets its vote back,
+        because it has had all writes meanwhile.
         """
 
         def cancelled(route: Route) -> Route:

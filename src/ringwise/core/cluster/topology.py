@@ -146,8 +146,9 @@ class Topology:
     def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
         """Returns the replicas `sets[number]` with the votes that count for a sloppy quorum in this scope (R10).
 
-        The result is that of `in_scope`, with one exception: if a local level uses another data centre, and no owner is up
-        there, it takes the first data centre in which an owner is up.
+        The result is that of `in_scope`, with one exception. If this node's data centre has no owner, a local level uses the
+        owners of another data centre. If all of those are down, the first data centre with an owner that is up counts
+        instead.
         """
         replicas = self.in_scope(number, scope)
         if replicas.datacenter in (None, self.datacenter) or any(map(is_up, replicas.serving)):
@@ -318,11 +319,12 @@ class Topology:
         self.nearest.derive(self.serving, cache(self.nearest_first) if self.distances else None)
 
     def _distances(self, document: Document) -> dict[NodeId, int]:
-        """Returns how far each other member is from this node, by machine and rack, or {} if all in this data centre are
-        equally far.
+        """Returns a rank for each other member, which grows with its distance from this node: same machine, same rack, or
+        further.
 
-        A slow member ranks behind the other members of this data centre, but before other data centres, whose members may not
-        take its place (R12).
+        A slow member ranks behind the other members of this data centre. It still ranks before all members of other data
+        centres, because these may not act in its place (R12). Returns {} if all members of this data centre have the same
+        rank.
         """
         machines = {member.id: machine_of(member) for member in document.members}
         own = machines.pop(self.me, None)
@@ -333,11 +335,11 @@ class Topology:
         return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
 
     def nearest_first(self, owners: PreferenceList) -> PreferenceList:
-        """Returns the owners sorted by distance: first those on this machine, then those in its rack, and slow owners late
+        """Returns the owners sorted by distance from this node: same machine, same rack, the others, and then slow owners
         (R1).
 
-        If this node is an owner itself, the order stays as it is, because an owner forwards only in order to reach the first
-        owner.
+        If this node is an owner itself, the order stays as it is. An owner forwards an operation only to reach the first
+        owner of the preference list, however far that is.
         """
         if not self.distances or self.me in owners:
             return owners

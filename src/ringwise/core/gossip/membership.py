@@ -287,10 +287,11 @@ class Membership:
         self._ping(peer, reliable=True)
 
     def _continue_probes(self, now_ms: float) -> None:
-        """Takes the next step of each probe that has got no answer in time.
+        """Escalates each probe that has got no answer in time.
 
-        After the direct ping, it asks helpers and pings over TCP. After that, it suspects the member. It also sends a Nack
-        for each overdue ping that it has made for another member.
+        If the direct ping has timed out, it asks other members (helpers) to ping the target, and pings the target over TCP.
+        If those time out too, it suspects the target. As a helper of other members, it also sends a Nack for each ping whose
+        target has not answered in time.
         """
         if now_ms < self._probes.due_ms:
             return
@@ -454,10 +455,10 @@ class Membership:
         self._post(peer, Sync(self._self, updates, answer), reliable=True)
 
     def _correct(self, sender: Peer, announced: Update, refuted: bool, now_ms: float) -> None:
-        """Sends updates to a member whose accusation this node has just refuted, or that does not know how this node sees it.
+        """Sends the sender of a packet the queued updates at once, if that member has a wrong view of this node or of itself.
 
-        The latter is a member that announces itself as alive, but counts as suspect or dead here, or uses an old incarnation.
-        It is corrected at most every CORRECTION_MS.
+        The first is so if this node has just `refuted` its accusation. The second is so if it announces itself as alive, but
+        counts as suspect or dead here, or uses an old incarnation; that is corrected at most every CORRECTION_MS.
         """
         unaware = announced.state == State.ALIVE and (sender.outdated_address or sender.state != State.ALIVE)
         if refuted or (unaware and now_ms - sender.corrected_ms >= CORRECTION_MS):

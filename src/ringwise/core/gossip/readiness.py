@@ -32,7 +32,12 @@ PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is 
 
 
 class Readiness:
-    """Decides whether clients should use this node, by comparing how well it serves with the reports of its peers."""
+    """Decides whether clients should use this node, by comparing how well it serves with the reports of its peers.
+
+    A node serves better if it has fewer *severe conditions*, the faults for which it refuses requests, or else if it reaches
+    a majority of the owners for more slots. `stage` is how far its start has come: STARTING, LINKED with the members, or
+    SETTLED.
+    """
 
     def __init__(
         self,
@@ -106,8 +111,8 @@ class Readiness:
     def note_report(self, peer: NodeId, is_ready: bool, standing: Standing) -> None:
         """Stores a peer's report of whether it is ready and how well it serves, and resets its count of missed probes.
 
-        Of the nodes that the peer reaches, only those outside `up` are kept, such as this node. With whole lists, each answer
-        to a probe would take time with the square of the number of members.
+        The report lists the nodes that the peer reaches. Only those that are not in this node's own list `up` are stored.
+        Otherwise the work for each report would grow with the square of the number of members.
         """
         further = sorted(set(standing.reaches).difference(self.up))
         self.missed[peer] = 0
@@ -159,10 +164,11 @@ class Readiness:
         return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"
 
     def _is_cut_off(self) -> bool:
-        """Returns whether this node lacks majorities and reaches nobody in its data centre, while others there may serve
-        without it.
+        """Returns whether this node reaches no other member of its data centre, although enough of them run to serve without
+        it.
 
-        That normally takes two other running members, since a single other node is no better off.
+        That normally takes two other running members, since a single other node is no better off. Returns False if this node
+        still reaches a majority of the owners for every slot.
         """
         topology = self._topology
         others = topology.members.keys() - topology.distant - {self._me}

@@ -37,10 +37,10 @@ class Peer(msgspec.Struct):
 
     @property
     def packet_address(self) -> Address:
-        """Returns the address to which packets for this member go.
+        """Returns the address to which packets for this member go, which is normally the address that it has announced.
 
-        If the member speaks with an old incarnation, that is the address in its last packet: it cannot announce a new address
-        until it has learnt the newer incarnation.
+        A member whose packets have an outdated incarnation number cannot announce a new address until it has learnt the newer
+        number. Until then, the address in its last packet is used.
         """
         return self.outdated_address or self.address
 

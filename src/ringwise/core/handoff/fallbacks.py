@@ -67,9 +67,10 @@ class Fallbacks(NodeProtocol):
     def order(self, replicas: Replicas) -> list[NodeId]:
         """Returns the members that may be fallback nodes for these replicas, in order of preference.
 
-        That is their order on the ring, from where it first meets this set of owners. So all slots of the set have the same
-        fallback nodes, and their writes can travel together. At a local level, only members in the data centre of these
-        owners count (R10). Those on the machine of an owner come first, because each of them can take only one place.
+        That is their order on the ring, clockwise from one fixed slot for this set of owners. So all slots of the set have
+        the same fallback nodes, and their writes can travel together. At a local level, only members in the data centre of
+        these owners count (R10). Members on the machine of an owner come first, because they can stand in only for that
+        owner, and the others for any.
         """
         topology = self._topology
         self._follow_epoch()
@@ -92,9 +93,11 @@ class Fallbacks(NodeProtocol):
         return order
 
     def available(self, replicas: Replicas, *, reading: bool = False) -> list[NodeId]:
-        """Returns the fallback nodes that can count now beside the owners that are up. This node may be among them.
+        """Returns the fallback nodes that are up and could add a vote to those of the live owners. This node may be among
+        them.
 
-        For a write, a fallback node also needs room for hints.
+        A node adds no vote if a live owner already counts for its failure domain, which is mostly its machine. For a write, a
+        fallback node also needs room for hints.
         """
         if len(self._topology.members) <= len(replicas.owners):
             return []

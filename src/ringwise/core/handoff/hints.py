@@ -120,7 +120,11 @@ class Handover(Request):
 
 
 class HintedHandoff(NodeProtocol):
-    """Keeps a hint for each write that an owner has missed, and sends the owner the key's present state when it is back."""
+    """Keeps a hint for each write that an owner has missed, and sends the owner the key's present state when it is back.
+
+    A hint names only the owner and the key. It is stored as a row, and listed in an index in memory. A node that does not own
+    the key also keeps a *fallback copy* of its record, until all its hints for the key are delivered.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -187,8 +191,8 @@ class HintedHandoff(NodeProtocol):
     def keep(self, owner: NodeId, row_keys: Iterable[bytes], counted: bool = False) -> None:
         """Keeps a hint for each of these keys, because the owner has missed a write of it.
 
-        If there is no room, a new hint is dropped, unless it is `counted`. That is for copies that count towards W, for which
-        the fallback node has called `room_for` before.
+        If there is no room, a new hint is dropped, unless `counted` is set. A caller sets it if the hint must not be lost, as
+        when this node's fallback copy has counted towards W; the fallback node has then called `room_for` before.
         """
         target = self._topology.current_member(owner)
         if target is None:
@@ -276,7 +280,10 @@ class HintedHandoff(NodeProtocol):
         self._extra_room += extra_room_of(row_key)
 
     def _delete(self, hints: OwnerHints, row_key: bytes) -> None:
-        """Deletes a hint. On a fallback node, its row stays until the copy of the key can be deleted, too."""
+        """Removes a hint from the index, and deletes its stored row.
+
+        If this node has only a fallback copy of the key, the row stays until `drop_copies` deletes both.
+        """
         del hints.sequences[row_key]
         if not hints.sequences:
             hints.whole_slots.clear()
@@ -299,19 +306,19 @@ class HintedHandoff(NodeProtocol):
                 self.keep(owner, [row_key], True)
 
     def _redirect(self, hints: OwnerHints, row_key: bytes) -> None:
-        """Replaces a hint whose target no longer owns the key by hints for all present owners (R4).
+        """Replaces a hint for a node that no longer owns the key by hints for all present owners (R4).
 
-        Each of them gets the copy, because it may have counted towards W.
+        All of them need this node's record, because it may have counted towards the W of an acknowledged write.
         """
         self.offer(row_key)
         self._delete(hints, row_key)
 
     def drop_copies(self) -> None:
-        """Deletes the fallback copies that were handed over, together with the rows of their last hints.
+        """Deletes the fallback copies whose hints are all delivered, together with the stored rows of those hints.
 
-        The caller makes sure that no open batch has written such a copy again. Nothing is deleted until the index has all
-        hints, and the rows of the hints stay meanwhile: without them, a restart would keep the copy for ever. A full disk
-        takes no deletion, so the copies wait for room.
+        The caller makes sure that no unsent batch has written such a copy again. Nothing is deleted until the index has all
+        stored hints, nor while the log has failed or a backup needs the records. The rows of the hints stay meanwhile,
+        because only by them would the node find the copy again after a restart.
         """
         if self.unneeded:
             self._turn.next |= turn_end.UNNEEDED_COPIES
@@ -520,9 +527,10 @@ class HintedHandoff(NodeProtocol):
             hints.queue.append(row_key)  # the owner has missed another write meanwhile
 
     def _pass_on(self, replicas: Replicas, row_key: bytes) -> None:
-        """Keeps hints for the owners that remain, after an owner that is leaving the slot has got a missed write (T4).
+        """Keeps hints for the owners that take over a slot, after a hint was delivered to the owner that is leaving it (T4).
 
-        They may have copied the key from the leaving owner, or compared it, before that write came.
+        These are the new owner or, if N becomes smaller, the remaining owners. They may have copied or compared the key
+        before the leaving owner got the write.
         """
         if replicas.arriving is not None:
             others: Sequence[NodeId] = (replicas.arriving,)
@@ -623,6 +631,10 @@ class HintedHandoff(NodeProtocol):
 
 
 def _size_sent(state: bytes) -> int:
-    """Returns about how many bytes are sent for a state. A large collection is sent as a stub (V4)."""
+    """Returns about how many bytes a handover sends for a record.
+
+    A large collection counts as at most SENT_WHOLE_MAX, because only a placeholder is sent, by which the owner fetches it
+    (V4).
+    """
     size = record.size_of(state)
     return min(size, SENT_WHOLE_MAX) if isinstance(state, IndexedCollection) else size

@@ -108,10 +108,10 @@ class Job:
         return outcomes[0]
 
     def next_ended(self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
-        """Removes and returns one of the questions that has its reply or is lost. If all are open, it first pauses once.
+        """Removes and returns one of the questions that has its reply, or will get none. Returns None if all are still open.
 
-        Returns None if all are still open. A caller that tests its deadline only then takes all replies of the present turn,
-        even if its node has stood still beyond the deadline (B3).
+        If all are open at first, it pauses once, at most until `until_ms`. A caller should test its deadline only after a
+        None. It then takes all replies that have arrived, even if its node was frozen beyond the deadline (B3).
         """
         if all(each.is_open for each in questions.values()):
             self.pause(until_ms)
@@ -187,9 +187,10 @@ class Job:
         return questions
 
     def ask_on_same_topology(self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
-        """Sends a peer a request with a deadline, and returns its question, which takes no refusal for a stale topology.
+        """Sends a peer a request with a deadline, and returns the question that will get its reply.
 
-        A peer that is behind gets the topology and the request again. If this node is behind, the question stays open.
+        A refusal because the two nodes have different topology documents does not count as the reply. If the peer is behind,
+        it gets the document and then the request again. If this node is behind, the question stays open.
         """
         request_id: int = message.id  # type: ignore[union-attr]
         question = SameTopologyQuestion(self._asker(), peer, request_id, encode(message), kind, False, False)
@@ -197,7 +198,7 @@ class Job:
         return question
 
     def post(self, peer: NodeId, request_id: int, message: Message) -> Question[Any]:
-        """Sends a message over any link, and returns the question that `Jobs.receive` gives its reply to.
+        """Sends a peer a message over any link, and returns the question that will get the reply through `Jobs.receive`.
 
         The job does not hear if the message is lost.
         """

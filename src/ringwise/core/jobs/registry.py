@@ -48,10 +48,10 @@ class Jobs:
         self.fibers.start(self._run_short, work, holds_records)
 
     def plan(self, plan: Callable[[], float], *, holds_records: HoldsRecords = always) -> PlannedJob:
-        """Returns a job that lasts as long as the node, and whose timer calls `plan` to decide what it should be doing.
+        """Returns a job that lasts as long as the node, and whose timer calls `plan` to decide what the job should be doing.
 
-        `plan` calls the job's `run` or `cancel`, and returns when it wants to be called again. It is also called after each
-        piece of work. Between two pieces, the job holds no record.
+        `plan` calls the job's `run` or `cancel`, and returns the time at which it wants to be called again. It is also called
+        whenever a piece of work has ended. `holds_records` is as for `start`, and counts only while a piece of work runs.
         """
         return PlannedJob(self, plan, holds_records)
 
@@ -93,8 +93,9 @@ class Jobs:
         return min((job.due_ms for job in self._short), default=inf)
 
     def _resume_others(self) -> float:
-        """Resumes the short jobs that are not due yet, so that they test their conditions. Only `Timers.wake_all` sets this
-        timer.
+        """Resumes the jobs from `start` that are paused until a later time, so that they check again what they wait for.
+
+        It runs only after `Timers.wake_all`, and returns infinity.
         """
         now_ms = self.peers.now.now_ms
         for job in [job for job in self._short if job.due_ms > now_ms]:

@@ -29,7 +29,10 @@ class Counts(NamedTuple):
 
 
 def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
-    """Returns the counts of one record, packed into one number. An absent record (b"") gives 0."""
+    """Returns what one record adds to the counts of records, keys, bytes and expiring keys, packed into one integer.
+
+    Packed counts can be added and subtracted like numbers. An absent record (b"") gives 0.
+    """
     if not record:
         return 0
     if not life.ends_ms and size_of(record) <= TOMBSTONE_BYTES:

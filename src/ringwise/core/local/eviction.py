@@ -73,7 +73,8 @@ class Eviction(NodeProtocol):
     def may_be_overwritten(self, slot: int, record: bytes) -> bool:
         """Returns whether this node may have evicted a later write of the record's key, so that the record may be outdated.
 
-        A linearizable record never counts as outdated, but a mere Paxos promise does not protect an old value.
+        That is so if the record is older than the newest record that was evicted from its slot. A linearizable record never
+        counts as outdated. A record that only adds a Paxos promise to an ordinary value is judged by that value.
         """
         state = conversion.without_promise(record)
         return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < self.may_lack_upto(slot)
@@ -84,10 +85,10 @@ class Eviction(NodeProtocol):
         self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
-        """Returns whether another owner has missed a write that this node has evicted since. The key must have no record
-        here.
+        """Returns whether this node has evicted a write of the key that it still owes to another owner.
 
-        That is so if the key is in a `memory` bucket, and this node has a hint for it.
+        Call it only for a key that has no record here. The result is True if the key is in a `memory` bucket, and this node
+        has a hint for it.
         """
         return is_memory_row(row_key) and bool(self._hints_of(row_key))
 

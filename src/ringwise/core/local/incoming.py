@@ -23,21 +23,29 @@ Put: TypeAlias = Callable[[int, bytes, bytes, bytes], object]
 
 
 def successor(_local: bytes, record: bytes) -> bytes:
-    """Returns the incoming record. This is the merge for one that already has all of this node's record."""
+    """Returns the incoming record unchanged. It serves as the merge function when that record is known to include the local
+    one.
+    """
     return record
 
 
 class IncomingRecords:
-    """Merges the records that come from other nodes, or from chosen steps, into this node's own, and stores the results."""
+    """Merges incoming records into this node's own, and stores the results.
+
+    The records come from other nodes, or from transactions on which the owners have agreed.
+    """
 
     def __init__(self, journal: Journal, late_writes: LateWrites) -> None:
         self._journal = journal
         self._late_writes = late_writes
 
     def store_successors(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """Stores the records of a frame whose bases are the checksums of this node's records.
+        """Stores those records of a chunk that need no merge, and returns the indexes of the others, each of which needs
+        `store`.
 
-        Returns the positions of the others, each of which needs `store`. With `only_absent`, it takes only new keys.
+        A record needs no merge if it was made from this node's present record of the key, as the checksum in its `base`
+        shows. With `only_absent`, only the records of keys that have none here are stored. `encoded` is the chunk as it has
+        arrived.
         """
         # hot path
         return self._journal.store_chunk(chunk, encoded, only_absent)

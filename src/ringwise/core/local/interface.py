@@ -71,8 +71,9 @@ class Backlog(NamedTuple):
 
     @property
     def unknown_slots(self) -> int:
-        """Returns the number of slots whose summaries the scrub has to make anew, including slots that the cluster does not
-        use.
+        """Returns the number of slots whose summaries (Merkle tree, counts and expiry index) the scrub has to rebuild.
+
+        That includes slots that the cluster does not use.
         """
         return self.unknown.count(1)
 
@@ -126,7 +127,7 @@ class Ingestion(Protocol):
 
     @property
     def staged_roots(self) -> Mapping[int, int]:
-        """Returns, by slot, what the collections that are still to be taken would add to the Merkle roots."""
+        """Returns, by slot, what the large collections that `take_collections` has yet to return will add to the Merkle roots."""
 
     def prepare(self, batch: RowBatch, known_stamp: int) -> Callable[[], Any]:
         """Returns a function for a worker thread, which checks a batch of rows and computes its summaries for `commit`.
@@ -146,9 +147,10 @@ class Ingestion(Protocol):
         """Returns whether `take_collections` has more to give, now or after a flush."""
 
     def take_collections(self, limit: int) -> dict[bytes, bytes]:
-        """Returns, by row key, large collections whose pages are on the disk by now. They are staged states (S10).
+        """Returns, by row key, up to `limit` received large collections whose pages are on the disk by now.
 
-        The caller stores each one as a record. The pages of one that it does not store are freed.
+        No key refers to these pages yet (S10). The caller stores each collection as the record of its key; otherwise its
+        pages are freed.
         """
 
 
@@ -253,8 +255,12 @@ class Store(Protocol):
     def stage(
         self, slot: int, row_key: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
-        """Stores the pages of a state that is not the key's record yet (S10). In a later turn, `then` gets equal trees that take
-        next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
+        """Writes the pages of a large collection to the disk before that collection becomes the key's record (S10).
+
+        In a later turn, `then` gets the disk's error, or trees with the same content as `trees` that refer to the written
+        pages, and so take next to no memory. The pages are freed when nothing refers to them any more. `writes_pages` must be
+        true.
+        """
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
         """Puts those records of another owner whose keys are surely absent, and returns the positions of the other records.
@@ -415,14 +421,16 @@ class Store(Protocol):
         """
 
     def remains(self, row_keys: Sequence[bytes]) -> list[Remains | None]:
-        """Returns for each row key what collection needs of its record, or None unless that record was lately found dead.
+        """Returns for each row key what tombstone collection needs to know of its record, without a read from the disk.
 
-        The `record` in each result is enough for `remove_many`.
+        An entry is None unless the store has lately found that record to be deleted or expired. The `record` in an entry may
+        be shortened, but is enough for `remove_many`.
         """
 
     def read_remains(self, row_keys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
-        """Reads records from the disk, past the cache, so that `remains` knows the dead ones. Calls `then` now or in a later
-        turn.
+        """Reads records from the disk, bypassing the cache, so that `remains` can answer for the deleted and expired ones.
+
+        It calls `then` now or in a later turn.
         """
 
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
@@ -439,8 +447,10 @@ class Store(Protocol):
         """Returns whether the key's record counts as damaged now, after a read of one of its pages has failed (S4)."""
 
     def take_unpurged(self) -> list[tuple[int, bytes]]:
-        """Returns the slot and row key of each collection that has raised Unpurged since the last call, and forgets them
-        (S10).
+        """Returns the slot and row key of each collection whose read has raised Unpurged since the last call, and forgets
+        them.
+
+        Such a collection cannot be read in bounded memory until the node has dropped its ended members (S10).
         """
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
@@ -455,7 +465,11 @@ class Store(Protocol):
 
     @property
     def held(self) -> Collection[bytes]:
-        """Returns the void incarnations whose rows, votes and late writes have to stay until a snapshot has them (S13)."""
+        """Returns the row key prefixes of the flushed or dropped buckets whose data must stay until a backup's snapshot has
+        them (S13).
+
+        That includes their Paxos votes and their late writes (late_writes.py).
+        """
 
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]

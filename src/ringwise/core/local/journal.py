@@ -55,9 +55,9 @@ class Journal:
     ) -> None:
         """Puts a record into the memtable, and adds it to this turn's append to the log.
 
-        `base` is the checksum of the present record, or None if that cannot be read. `first` logs the row before all others,
-        so that a log with a torn end has no copy without its hint. `chunk` is the row, if it is encoded already. If
-        PageUnreadable is raised, nothing has changed.
+        `base` is the checksum of the present record, or None if that cannot be read. `first` logs the row before all others
+        of this turn. Hints use that, so that a crash amid the append cannot leave a fallback copy without its hint. `chunk`
+        is the row, if it is encoded already. If PageUnreadable is raised, nothing has changed.
         """
         logged = record if chunk or type(record) is bytes else self._as_logged(slot, row_key, base or b"", record)
         self.stage(slot, row_key, base, record)
@@ -75,7 +75,8 @@ class Journal:
     def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
         """Puts the row of a Paxos vote (step_rows.py) into the memtable, and adds it to this turn's append to the log.
 
-        It is a shorter form of `store`: such a row is a plain record, and no blocked command waits for it.
+        It skips work that `store` has to do, because such a row is never a large collection, and no blocked command waits for
+        it.
         """
         # hot path
         self._store.put(slot, row_key, base, row)
@@ -88,9 +89,11 @@ class Journal:
         votes.append((slot, row_key, base, row))
 
     def _as_logged(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> bytes:
-        """Returns the form in which a large record goes into the log: mostly as the delta from `base`, or else whole.
+        """Returns the form in which a large record goes into the log: as a delta from the record with the checksum `base`, or
+        whole.
 
-        A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10).
+        A large collection that has no such delta is logged as a reference to its pages on the disk, together with the pages
+        that are only in memory (S10).
         """
         state = collection_in(record)
         may_page = state is not None and self._store.writes_pages and may_have_pages(row_key)

@@ -34,7 +34,11 @@ def written_row(key: bytes) -> bytes:
 
 
 class LateWrites:
-    """Keeps *late writes*: ordinary writes of keys that have become linearizable, until the owners have agreed on them."""
+    """Keeps *late writes*: writes that were acknowledged without Paxos, although their key had become linearizable.
+
+    A linearizable record does not merge with such a write. So each is kept in a row of its own, until it is handed over to
+    the key's owners and they have agreed on it.
+    """
 
     def __init__(self, journal: Journal, dots: DotSource, synced_log: SyncedLog) -> None:
         self._synced_log = synced_log
@@ -53,10 +57,10 @@ class LateWrites:
             self.add(key)
 
     def keep_replaced(self, row_key: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
-        """Keeps as late writes the ordinary states that the merge of `local` and `incoming` has dropped for a linearizable
-        one.
+        """Keeps the records `local` and `incoming` as late writes, as far as their merge has dropped them for a linearizable
+        record.
 
-        It does nothing for an ordinary key.
+        `merged` is the result of that merge. It does nothing for a key that is not linearizable.
         """
         # hot path
         if not (

@@ -96,7 +96,9 @@ class LockedGroups:
                 queue.end_busy = self._long_steps.keep_busy(queue.slot)
 
     def resume(self, room: float = RESUMED_AT_ONCE) -> bool:
-        """Begins the operations that no lock delays any more. Returns False if some are left for the next turn."""
+        """Begins about `room` of the waiting operations that no lock delays any more. Returns False if more are left for the
+        next turn.
+        """
         for queues in (self._behind_sets, self._steps):
             free = set(queues)
             for lock in self.locks.values() if free else ():

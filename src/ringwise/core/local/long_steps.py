@@ -31,7 +31,11 @@ KEEP_TIMEOUTS = 30  # longer than any deadline of a slow node
 
 
 class LongSteps:
-    """Tracks the slots in which this node or others run a long step. Such a slot is *busy*, and deadlines in it do not run."""
+    """Tracks the slots in which this node or others run a long step: an update, `MULTI` or script that takes several time
+    slices.
+
+    Such a slot is *busy*. Operations that wait in a busy slot do not time out.
+    """
 
     def __init__(self, slices: Slices, peers: Peers, topology: Topology, config: NodeConfig) -> None:
         self._slices = slices

@@ -29,7 +29,8 @@ _LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and keep the tab
 class PendingRows:
     """Knows the keys at this owner for which a transaction has accepted changes that are not stored yet.
 
-    Hot paths first test whether `groups` is empty.
+    These *pending* changes are kept by group: the keys that share a lease, such as those with one hash tag. Hot paths first
+    test whether `groups` is empty.
     """
 
     def __init__(self, store: Store, timers: Timers, timeout_ms: float) -> None:
@@ -69,7 +70,9 @@ class PendingRows:
         return _LOADING in self.groups or any(self._lacks(each, row_key) for each in self._unstored.get(name, ()))
 
     def snapshot(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the groups that are pending now, with their changes. The caller may pause between them."""
+        """Returns an iterator over the name and the pending changes of each group. The caller may let other work run between
+        its items.
+        """
         late = ((name, each) for name, all_ in self._unstored.copy().items() for each in tuple(all_))
         return chain(self.groups.copy().items(), late)
 
@@ -78,9 +81,10 @@ class PendingRows:
         return self.groups.get(name) == changes or (changes in self._unstored.get(name, ()) and self._lacks(changes))
 
     def settle(self, name: bytes) -> None:
-        """Ends the pending changes of a group. If this node has not stored them yet, they count for one more request timeout.
+        """Ends the pending changes of a group, because their transaction is over.
 
-        A reader may have asked another owner just before that owner stored the changes, and be about to ask this one.
+        If this node has not stored the changes yet, reads still wait for them for one more request timeout. Otherwise a
+        reader could miss them twice: at another owner just before that owner stored them, and then at this one.
         """
         if self._lacks(changes := self.groups.pop(name)):
             self._unstored.setdefault(name, deque()).append(changes)
@@ -108,10 +112,10 @@ class PendingRows:
 
 
 def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, end: int) -> dict[bytes, int]:
-    """Returns the keys of a bucket that these groups' pending changes touch, each with its position, from `start` to before
-    `end`.
+    """Returns the keys that the pending changes of these groups touch, each with its position in the order of SCAN.
 
-    If it runs in time slices, it pauses between them.
+    It takes only the keys of the bucket with this `prefix`, with start <= position < end. Within `Slices.run`, it lets other
+    work run from time to time.
     """
     slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
     changed = (
@@ -130,8 +134,9 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
 def _is_among_several(row_key: bytes, changes: bytes) -> bool:
     """Returns whether pending changes concern this key together with other keys, so that a read of it has to wait.
 
-    That always holds for very large changes, and for an intent, which also guards the keys of its group that were only read.
-    No client sees a receipt (R19), so a single change beside receipts is no reason to wait.
+    That always holds for changes too large to decode. It also holds for an intent, the prepared changes of a two-phase
+    commit, which guards even the keys of its group that were only read. Internal keys, such as the stored reply to a
+    forwarded command (R19), do not count as other keys, because no client reads them.
     """
     if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):
         return True

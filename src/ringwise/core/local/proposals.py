@@ -12,16 +12,20 @@ Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
 def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
-    """Removes the key's proposal whose result is `after`. It does nothing if another proposal has taken its place."""
+    """Removes the key's entry from `proposals`, the changes of this node that wait for the owners' agreement.
+
+    It does so only if the entry's new record is `after`, because a later proposal may have taken its place.
+    """
     # hot path
     if row_key in proposals and proposals[row_key][1] is after:
         del proposals[row_key]
 
 
 def has_found(proposals: Proposals, row_key: bytes, record: bytes, greater_stamp: int) -> bool:
-    """Returns whether this node has proposed a step that has read the SET in `record`, or a write that replaced it (V5).
+    """Returns whether an update that this node has proposed for the key comes after the SET in `record` (V5).
 
-    The replacement counts only if its stamp is below `greater_stamp`, the stamp that hides the SET.
+    That is so if the update has read that SET. It is also so if the update has read a later write that replaced the SET, and
+    whose stamp is below `greater_stamp`. That is the stamp of the version which now wins over the SET.
     """
     if row_key not in proposals:
         return False

@@ -141,8 +141,8 @@ class RecordLoader:
         """Loads the records that are None in `records`, and returns the present records of all rows. The fiber waits
         meanwhile.
 
-        All rows are pinned, so that none leaves the cache. A pin does not keep the fact that a key is absent, but it would
-        keep a record that has come since.
+        All rows are pinned, so that no record leaves the cache. The store may still forget that a pinned key is absent. Such
+        a key counts as absent all the same, because the pin would have kept any record that was written since.
         """
         store = self._store
 
@@ -186,7 +186,8 @@ class RecordLoader:
     def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
         """Has the record with a damaged page fetched from the other owners, and then calls `again`.
 
-        It calls `refuse` if that fails, or if the store still has the record, so that another try could meet the same page.
+        It calls `refuse` instead if the fetch fails. It also does so at once if the store does not count the record as lost,
+        because nothing would be fetched then, and `again` could meet the same page.
         """
         slot, row_key = split_storage_key(fault.head_key)
         if self._store.has_lost(slot, row_key):
@@ -208,10 +209,11 @@ class RecordLoader:
                 self.load(slot, row_key, lambda: None, lambda _error: None)
 
     def note_loss(self) -> None:
-        """Reports that the store has lost a range of rows, and begins a new incarnation of this node's dots, once for each
-        loss.
+        """Reports the damage if the store has lost a range of rows since the last call, and begins a new incarnation of this
+        node's dots.
 
-        One incarnation does for all records of the range. Each further one would make version vectors longer.
+        With a new incarnation, the node cannot reuse a dot (the id of a version) that only a lost record had. It begins one
+        for the whole range, and not for each record, because each incarnation makes version vectors longer.
         """
         if self._loss != self._store.losses.number:
             self._loss = self._store.losses.number

@@ -104,10 +104,11 @@ class SlowMembers(NodeProtocol):
             self._keep_order()
 
     def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
-        """Counts one round of probes for or against each suspect, and names in the node's status those that have long been
-        slow.
+        """Counts one round of probes for or against each suspected member, and names in the node's status those that have
+        long been slow.
 
-        A narrow link may be quick whenever its member is chosen last. So a short recovery does not reset the count.
+        A member with a narrow link may look quick as soon as it is asked last, and so gets little traffic. So a quick round
+        does not reset its count, but lowers it by at most one.
         """
         names = []
         can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX

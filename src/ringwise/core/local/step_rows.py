@@ -40,7 +40,10 @@ _decoder = msgspec.msgpack.Decoder(StoredStep)
 
 
 def encode_row(step: StoredStep) -> bytes:
-    """Encodes a stored vote as a plain record. Its dot has no meaning, since each row replaces the one before."""
+    """Encodes an acceptor's Paxos vote as a plain record for the store.
+
+    The record has a dummy version, because such rows are never merged: each replaces the one before.
+    """
     return records.with_checksum(_HEAD + _encoder.encode(step))
 
 
@@ -54,7 +57,11 @@ def row_key_of(lane: bytes) -> bytes:
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
-    """Returns the votes in a row, each with its lane. A joint row has one vote for each of its groups, and any other row one."""
+    """Returns the Paxos votes in a stored row, each with its lane: the name of the sequence of ballots to which it belongs.
+
+    `lane` comes from the row's key. If it begins with JOINT, the row has one vote for each group of keys of a transaction.
+    Any other row has one vote.
+    """
     step = decode_row(row)
     if not lane.startswith(JOINT):
         return [(lane, step)]
@@ -64,9 +71,10 @@ def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
 
 
 def with_change(record: bytes, change: bytes) -> bytes:
-    """Returns an ordinary record merged with a pending change of its key, as it would be if the change took effect.
+    """Returns what a key's record would be if a change that is still waiting for the owners' agreement took effect.
 
-    It returns the record unchanged if the change is a stub, or a delta of an evicted collection.
+    Returns the record unchanged if the change cannot be applied here: if it is a stub, a placeholder for a large value, or a
+    delta of a collection that this node has evicted.
     """
     if is_stub(change):  # V11: the caller has to see whether the record has it
         return record
@@ -80,9 +88,11 @@ def with_change(record: bytes, change: bytes) -> bytes:
 
 
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
-    """Returns the record with the dots of a patch added, if a SET has replaced the string that the patch was for; else b"".
+    """Returns the record, marked as having seen a patch, if a SET has replaced the string that the patch edits. Otherwise
+    returns b"".
 
-    By these dots, the leaseholder finds out that its steps were finished (inquiry.py).
+    A patch has the edits of a large string, such as an APPEND. The result has the dots of the patch in its version vector, by
+    which the leaseholder finds out that its updates were finished (inquiry.py).
     """
     seen = versions.seen_dots(head := patches.head_in(patch))
     value = versions.newest(records.head_of(record))
@@ -96,9 +106,11 @@ def _as_replaced(record: bytes, patch: bytes) -> bytes:
 
 
 def as_late_write(change: bytes) -> bytes:
-    """Returns the state to keep as a late write for a pending change whose key has become linearizable (V10).
+    """Returns the record to keep for a pending change that was made without knowing that its key has become linearizable
+    (V10).
 
-    Returns b"" for a patch or a stub, which has no state of its own.
+    That record becomes a late write (late_writes.py). Returns b"" if the change has no value of its own: if it only has the
+    edits of a large string (a patch), or is a placeholder for a large value (a stub).
     """
     if patches.is_patch(change) or is_stub(change):
         return b""

@@ -15,7 +15,10 @@ HOLDING, PAUSED, CUT = range(3)  # nobody has to wait for a member that takes no
 
 
 class BackupStages:
-    """Tracks the stage that each member has reached in the last backup that this node has begun. Stages only rise."""
+    """Tracks the stage that each member has reached in the last backup that this node has begun.
+
+    A member goes from HOLDING to PAUSED when it has paused its transactions, and to CUT when it has taken its snapshot.
+    """
 
     def __init__(self, peers: Peers, topology: Topology) -> None:
         self._peers = peers

@@ -46,9 +46,10 @@ def encode_chunk(
 
 
 def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
-    """Encodes a chunk from one or more rows (slot, row key, base, record).
+    """Encodes one or more rows (slot, row key, base, record) as a chunk, the form in which writes are sent and logged.
 
-    A large record that was made from its base is encoded as a delta, and one at an `offered` position as a stub.
+    A row's base is the checksum of the record that it replaces. A large record that was made from that record is encoded as a
+    delta. A row whose index is in `offered` is encoded as a stub, a placeholder by which the receiver can fetch the record.
     """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     if not offered and {bytes}.issuperset(map(type, records)):
@@ -61,10 +62,11 @@ def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
 
 
 def encode_offers(rows: Sequence[Row]) -> bytes:
-    """Encodes a chunk from rows for peers whose states are unknown.
+    """Encodes rows (slot, row key, base, record) as a chunk for peers of which it is unknown what records they have.
 
-    A large record is replaced by a stub. A row without a base, or of a linearizable key, gets a base that makes the receiver
-    merge it.
+    A large record is replaced by a stub, a placeholder by which the receiver can fetch it. The base is the checksum of a
+    record that the receiver may replace without a merge. A row without a base, or of a linearizable key, gets the base
+    UNKNOWN, so that the receiver always merges it.
     """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     sent = [encoded_or_stub(record) for record in records]

@@ -84,7 +84,9 @@ class _Process:
 class CopyGuard:
     """Refuses the links of processes that run on a copy of a member's data directory, and finds out if this node does (T9).
 
-    It refuses nothing before `start`. It calls `hold` with whether the operations of clients have to wait.
+    It judges by the Hello, the first frame on a link, which has the sender's *disk marks*. These are values of a counter that
+    a member saves every few seconds and tells its peers, so an old copy lacks the latest. It refuses nothing before `start`.
+    It calls `hold` with whether the operations of clients have to wait.
     """
 
     def __init__(
@@ -128,7 +130,9 @@ class CopyGuard:
 
     @property
     def is_doubted(self) -> bool:
-        """Returns whether a peer has still to find out if another process of this member runs."""
+        """Returns whether a peer still has to find out if a second process runs with this node's id, before it accepts this
+        node.
+        """
         return bool(self._doubts)
 
     @property
@@ -228,10 +232,11 @@ class CopyGuard:
             self._admission = link.peer, message
 
     def _take_first_disk_marks(self) -> None:
-        """Adopts the other members' disk marks, now that this node has become a member.
+        """Adopts the last disk marks of the other members, now that this node has become a member.
 
-        Those from the member that has admitted it come first, because the seeds may include copies. That message may be lost,
-        so the Hellos follow, with the newest document first. Of two forks with the same epoch, neither is believed.
+        It first takes those sent by the member that has admitted this node, because the seeds may include copies. That
+        message may be lost, so it then takes the rest from the peers' Hellos, beginning with the newest epoch. It skips a
+        peer if that peer and another, whose epoch is at least as new, each lack a disk mark that the other knows.
         """
         if self._admission is not None:
             (peer, message) = self._admission
@@ -248,10 +253,12 @@ class CopyGuard:
                 self._adopt(node, lineage.known, process.origin.linked)
 
     def _adopt(self, peer: NodeId, known: dict[NodeId, DiskMark], linked: dict[NodeId, bytes]) -> None:
-        """Takes from a peer the disk marks that this node lacks, and breaks the links of processes that contradict them.
+        """Takes from `known` the disk marks of the members for which this node has none, and breaks the links of processes
+        that they expose as copies.
 
-        The next Hello of such a process decides. The Hello of an honest process may be older than the disk mark, so a process
-        to which the peer has a link (`linked`) keeps its links.
+        `known` and `linked` come from `peer`; `linked` has the id of each member's process to which that peer has a link. If
+        a member is in `linked`, any other process of it is exposed. Otherwise a process is exposed if its Hello lacks the
+        disk mark. An honest Hello may just be older than the disk mark, so the next Hello of the process is judged anew.
         """
         for member, disk_mark in self._disk_marks.adopt(known).items():
             process = self._processes.get(member)
@@ -285,11 +292,12 @@ class CopyGuard:
         return Outdated(me, topology.name_of(me)) if member == me else None
 
     def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
-        """Returns whether a Hello may lack the peer's last disk mark only because that disk mark has overtaken the Hello.
+        """Returns whether a Hello may lack the peer's last disk mark only because that disk mark, on another link, arrived
+        first.
 
-        That is so if the disk mark has just arrived, and the Hello is not from another process than the last accepted one. A
-        machine that is put back with its memory keeps its process. But it can tell no more disk marks, so it is soon
-        `Outdated`.
+        That is so if the disk mark has just arrived, unless the Hello is from another process than the one last accepted. A
+        machine that is restored from a snapshot with its memory has the same process, and so passes this test at first. But
+        it can send no new disk marks, so it soon counts as `Outdated`.
         """
         process = self._processes.get(peer)
         now = self._peers.now
@@ -300,7 +308,8 @@ class CopyGuard:
     def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
         """Returns Duplicate if a Hello with this node's own id comes from another process, and otherwise None.
 
-        Of two such processes, the one at the recorded address stays.
+        It also returns None if this node is no member or the only one, or if disk marks are not in force. Of two such
+        processes, the one at the address in the topology document stays.
         """
         members = self._topology.members
         member = members.get(hello.node)
@@ -377,7 +386,11 @@ class CopyGuard:
                 link.abort()
 
     def _expire(self) -> float:
-        """Breaks the links of silent processes, and ends the doubts and conditions that have lapsed. Returns its next time."""
+        """Handles the guard's deadlines that have passed, and returns the time of the next one.
+
+        It breaks the links of processes that have not proved in time that they still run. It also stops waiting for peers to
+        accept this node or to link with it again, and clears outdated warnings about copies.
+        """
         now_ms = self._peers.now.now_ms
         members = self._topology.members
         self._break_links(*(each for each in self._processes.values() if each.silent_ms <= now_ms))

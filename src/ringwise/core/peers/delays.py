@@ -57,7 +57,11 @@ class _Samples(Receiver):
         self._peers.end_in_background(self.link.peer, self._id)
 
     def take(self) -> None:
-        """Adds a sample: how long the last probe took, or has taken so far. If it was answered, a new probe is prepared."""
+        """Adds a sample: the round-trip time of the last probe, or how long that probe has been waiting if it has no answer
+        yet.
+
+        Unless the last probe is still unanswered, it also prepares a new probe for `probe` to send.
+        """
         now_ms = self._peers.now.now_ms
         if self._id:
             self.delays_ms.append(min(self._answered_ms, now_ms) - self._asked_ms)
@@ -68,7 +72,7 @@ class _Samples(Receiver):
             self._sent_ms = -inf
 
     def probe(self, epoch: int) -> None:
-        """Sends the present probe, unless it has just been sent."""
+        """Sends the probe that `take` has prepared, unless it was sent within the last REPEAT_MS, or the link has no room."""
         now_ms = self._peers.now.now_ms
         if now_ms >= self._sent_ms + REPEAT_MS and self.link.ready():
             self._sent_ms = now_ms
@@ -76,9 +80,9 @@ class _Samples(Receiver):
 
     @property
     def frequent_ms(self) -> float:
-        """Returns the greatest delay that at least SLOW_SAMPLES samples have reached, and also one of the recent samples.
+        """Returns a delay that the link shows both often and lately, or 0 while there are fewer than SLOW_SAMPLES samples.
 
-        Returns 0 while there are too few samples.
+        That is the greatest delay that is reached by at least SLOW_SAMPLES samples, and by one of the last RECENT_SAMPLES.
         """
         delays_ms = list(self.delays_ms)
         if len(delays_ms) < SLOW_SAMPLES:
@@ -87,8 +91,10 @@ class _Samples(Receiver):
 
 
 class PeerDelays:
-    """Finds the peers that answer much more slowly than others. It probes them, and a few *witnesses* for comparison, in
-    rounds.
+    """Finds the peers that answer much more slowly than others.
+
+    In rounds, it probes the *suspects*, which have lately been slow to answer, and a few other peers for comparison, the
+    *witnesses*.
     """
 
     def __init__(self, peers: Peers, topology: Topology) -> None:

@@ -127,10 +127,11 @@ class DiskMarks:
         self._changed.notify()
 
     def publish(self, then: Callable[[], None], asker: Hashable) -> None:
-        """Makes new disk marks, and calls `then` when all other members have stored them (V8).
+        """Makes new disk marks, and calls `then` when all other members have stored them.
 
-        It replaces an unfinished call with the same `asker`. If disk marks are not in force, or there is no other member, it
-        calls `then` at once.
+        From then on, every member refuses a copy of this directory from before the call, which tombstone collection needs
+        (V8). The call replaces an unfinished call with the same `asker`. If disk marks are not in force, or there is no other
+        member, it calls `then` at once.
         """
         if not self.is_in_force or len(self._topology.members) == 1:
             then()
@@ -234,10 +235,10 @@ class DiskMarks:
         return self._save_ms if now_ms < self._save_ms < self._tick_ms else self._tick_ms
 
     def _next_witnesses(self) -> list[Link]:
-        """Returns the links that witness the run to which the next disk mark belongs, or [] if none may be made yet.
+        """Returns the witnesses for the next disk mark, or [] if no disk mark may be made yet.
 
-        The present run goes on if one of its links has answered. A new run begins only when all of these are gone, and a
-        majority has answered.
+        The *witnesses* of a run are the links that were up when it began. The present run goes on if one of its witnesses has
+        answered. A new run, with the present links, begins only when all old witnesses are gone, and a majority has answered.
         """
         peers = self._peers
         if any(self._answered.get(link.peer) is link for link in self._witnesses):

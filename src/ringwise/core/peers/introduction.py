@@ -22,9 +22,11 @@ from ringwise.core.peers.messages import Hello, NodeId
 
 
 class Introduction:
-    """Keeps a node that has moved to a new address from linking with its cluster, until its seeds show that it belongs there.
+    """Keeps a node that has moved to a new address from linking with its cluster, until it is clear that it belongs there.
 
-    It bars nobody before `require`. It gets only Hellos that the copy guard has accepted.
+    The proof is called an *introduction*: a seed is an established member or has a link to one, or an established member
+    dials this node. A member is *established* if it runs at its address in the topology document. The class bars nobody
+    before `require`. It gets only Hellos that the copy guard has accepted.
     """
 
     def __init__(self, member: Member, topology: Topology) -> None:
@@ -50,7 +52,10 @@ class Introduction:
         return any(member.address == address for member in self._topology.members.values())
 
     def note_seed(self, hello: Hello) -> None:
-        """Notes the processes that a seed has links to, from the seed's Hello. That may be the introduction."""
+        """Notes the seed's own process, and the processes to which it has links, from the seed's Hello.
+
+        If the seed is an established member itself, this node no longer needs an introduction.
+        """
         if hello.origin is not None and hello.node != self._member.id:
             self._known_to_seeds[hello.node] = {hello.origin.process, *hello.origin.linked.values()}
             self.admits(hello)
@@ -63,8 +68,8 @@ class Introduction:
     def admits(self, hello: Hello) -> bool:
         """Returns whether this node may link with the sender of a Hello.
 
-        While it needs an introduction, it may not link with an established member, unless a seed knows that member's process.
-        That counts as the introduction.
+        While this node needs an introduction, it may not link with an established member, unless that member's process is a
+        seed, or has a link to a seed. In that case, this node needs no introduction from now on.
         """
         if not self.is_pending or hello.origin is None or not self._is_established(hello):
             return True

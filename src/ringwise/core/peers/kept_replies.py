@@ -98,7 +98,8 @@ class KeptReplies:
     def serve(self, link: Link, message: GetPiece) -> None:
         """Sends another node the next piece of a kept reply, or an error if the reply is gone.
 
-        A request for any other piece only keeps the reply from being dropped.
+        Every request restarts the time for which the reply is kept. A request whose number is not that of the next piece does
+        nothing else, and gets no answer.
         """
 
         def send(piece: bytes | Failure) -> None:

@@ -53,9 +53,11 @@ class Request:
 
     @property
     def origin_id(self) -> int:
-        """Returns the request id under which this request's operations began.
+        """Returns the id that this request's operations got when they began, such as that of their batch. By default, it is
+        `id`.
 
-        Tombstone collection waits for the request as if it had that id (V8).
+        Tombstone collection waits for all operations that began up to some id, so it has to count a request that is sent
+        later for them (V8).
         """
         return self.id
 

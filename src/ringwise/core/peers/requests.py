@@ -164,10 +164,11 @@ class Peers:
         self._timer.after(self._quiet_ms)
 
     def congested(self, slow: Container[NodeId] = ()) -> bool:
-        """Returns whether so much waits for a peer that is up that the node should stop reading from clients that send much.
+        """Returns whether the requests for some live peer are so backed up that the node should stop reading from clients
+        that send much.
 
-        Writes to another data centre do not count: clients here do not wait for it (R10). Nor do writes to one of the `slow`
-        members, if the other owners have been enough for them (R6).
+        Writes to another data centre do not count, because clients here do not wait for them (R10). Nor do writes to one of
+        the `slow` members, if no operation waits for the answer to its oldest request any more (R6).
         """
         high = self._config.queue_bytes_high
         for peer in self._with_windows - self._unavailable:
@@ -205,10 +206,10 @@ class Peers:
                 self._queues.discard(peer)
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Returns whether a queued request may be sent now. Only a huge one may not: one peer nearby gets such a request at a
-        time.
+        """Returns whether a queued request may be sent now, and if it is a huge one, notes it as the huge request under way.
 
-        If a huge request may go, this notes it as the one that is under way.
+        Within this data centre, requests of HUGE_BYTES or more are sent one at a time. So such a request waits while the last
+        one is unanswered, but at most for WAIT_SHARE of a request timeout.
         """
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True
@@ -318,7 +319,7 @@ class Peers:
     def has_just_lost_link(self) -> bool:
         """Returns whether a link to a peer that was up has broken, or this node has started, within the last request timeout.
 
-        Then a majority that is missing now may just have been there.
+        If so, too few reachable owners may be a passing state, and a caller may try again instead of failing at once.
         """
         is_breaking = not all(link.connected() or peer in self._unavailable for peer, link in self.links.items())
         return is_breaking or self.now.now_ms < self._lost_ms + self._config.request_timeout_ms
@@ -409,9 +410,11 @@ class Peers:
         return SOON if self._queues else due_ms
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
-        """Returns whether the peer has answered since `since_ms`, and all its older unanswered requests are `nested`.
+        """Returns whether a peer's overdue requests are explained by its waiting for other nodes, so that it does not count
+        as late.
 
-        Such a peer is not late. It waits for other nodes, for example with steps on a busy key.
+        That is so if the peer has answered anything since `since_ms`, and all its unanswered requests from before then are
+        `nested`: the peer has to ask other nodes first, as for a forwarded update of a busy key.
         """
         sent_ms = self._windows[peer][False].sent_ms
         return self.heard_ms.get(peer, -inf) >= since_ms and all(

@@ -81,7 +81,9 @@ class Scripts:
             self._publishers = {xxh3_64_intdigest(text)}
 
     def has_crossed(self, text: bytes) -> bool:
-        """Returns whether the script has needed keys of several groups in a run for a client of this node (R17)."""
+        """Returns whether the script has used keys of several groups, such as different hash tags, when a client of this node
+        ran it (R17).
+        """
         return bool(self._crossing) and xxh3_64_intdigest(text) in self._crossing
 
     def note_crossing(self, text: bytes, written_keys: Sequence[int]) -> None:
@@ -90,7 +92,9 @@ class Scripts:
         self._crossing[xxh3_64_intdigest(text)] = written_keys
 
     def written_keys(self, text: bytes) -> Sequence[int]:
-        """Returns the indexes of the keys that a script across groups was last noted to write, or () if nothing was noted."""
+        """Returns the indexes of the keys that a script on several groups of keys was last noted to write, or () if nothing
+        was noted.
+        """
         return self._crossing.get(xxh3_64_intdigest(text), ())
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:

@@ -78,7 +78,9 @@ class Tally(Struct, eq=False):
 
     @property
     def is_uniform(self) -> bool:
-        """Returns whether all positions have had the same answers so far, and none was closed singly."""
+        """Returns whether the batch is still counted as a whole: all positions have had the same answers, and `close` has
+        ended none.
+        """
         return not self._lacking
 
     def _known(self, node: NodeId) -> Collection[int]:

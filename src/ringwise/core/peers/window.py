@@ -60,8 +60,8 @@ class Window:
     def is_congested(self, queued_bytes_high: int) -> bool:
         """Returns whether at least `queued_bytes_high` bytes are queued, or three times the window's size is unanswered.
 
-        Each node works on a request of that size for tens of milliseconds, so a small request must not meet one on each of
-        its ways.
+        So much is unanswered only if a request is huge. A node works on such a request for tens of milliseconds, so with
+        several under way, a small request would be delayed at every node that it passes.
         """
         return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
 

@@ -99,8 +99,10 @@ class CopySearch(NodeProtocol):
                 self._wait_for_turn()
 
     def _wait_for_writes(self) -> None:
-        """Waits until the requests that this node has sent to peers so far have ended. An owner that misses such a write gets
-        it from this node's copy (R4).
+        """Waits until the requests that this node has sent to peers so far have ended.
+
+        If one of them is a write that an owner misses, that owner later gets it from this node's copy, which has to stay
+        until then (R4).
         """
         last_request = self._peers.last_id
         while self._peers.has_pending(last_request):

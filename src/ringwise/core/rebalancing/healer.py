@@ -60,8 +60,11 @@ class Healer(NodeProtocol):
             self._applicants[member.id] = applicant, self._now.now_ms
 
     def can_refill(self) -> bool:
-        """Returns whether the members to which this node has no link may set outdated data aside, and be filled anew. They
-        may if healing is on, and the other members have all that they have acknowledged.
+        """Returns whether the members that are down may, if they come back with an outdated directory, start empty and copy
+        their data anew.
+
+        They may if healing is on, they are all on one machine, and they cannot have acknowledged a write that the other
+        members lack.
         """
         document = self._topology.document
         if document is None or not document.heal_after_s:

@@ -61,11 +61,10 @@ def claimed_by(document: Document, applicant: Member) -> Member | None:
 
 
 def may_return(document: Document, former: Former, address: tuple[str, int]) -> bool:
-    """Returns whether a former member that turns up at this address may begin again on an empty directory. It may if healing
-    is on, and has given that member up.
+    """Returns whether a former member that turns up at this address may begin again on an empty directory.
 
-    A member that an operator has removed stays out. So does one that was replaced, unless its successor has this name and
-    address, which means that the old disk was put back.
+    That needs healing to be on, and one of two things. Either healing, and not an operator, has removed the member. Or the
+    member was replaced by a node with the same name and this address, which means that the old disk was put back.
     """
     is_put_back = any((each.name, each.address) == (former.name, address) for each in document.members)
     return bool(document.heal_after_s) and (former.how == GIVEN_UP or (former.how == REPLACED and is_put_back))
@@ -77,8 +76,11 @@ def is_upgrading(topology: Topology) -> bool:
 
 
 def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
-    """Returns whether the `absent` members could be filled anew without losing a write. That needs healing to be on, all
-    members without data to be on one machine, and the others to have all that these have acknowledged.
+    """Returns whether the `absent` members could start empty and copy their data anew, without the loss of an acknowledged
+    write.
+
+    That needs healing to be on. Also, the absent members and all others without their data must be on one machine, too few to
+    acknowledge a write by themselves, and few enough to be replaced without `ringwise recover`.
     """
     without_data = _without_data(document, absent)
     if not document.heal_after_s or len(set(map(machine_of, without_data))) != 1:

@@ -182,11 +182,14 @@ class Rebalancing(NodeProtocol):
         return self._part
 
     def _is_disputed(self, late_write: bytes) -> bool:
-        """Returns whether a late write keeps this node from finishing the copy of its slot (R7). That is so if one donor may
-        have had a tentative state of the key, and another donor an ordinary write that this state lacks.
+        """Returns whether this node, as a new owner, has to hand a late write over before it may finish copying that write's
+        slot (R7).
 
-        The copy would count as a vote that the earlier owner may never have given. So the write is handed over first, and the
-        other owners decide, if enough of them are left.
+        A late write is an ordinary write of a key that has become linearizable; `late_write` is the key of its row. It is in
+        the way if this node's record of the key is not in memory, or is tentative: accepted without a Paxos prepare, and
+        valid only if nearly all owners have it. That record may come from one donor and the write from another, so the copy
+        would count as a vote that the earlier owner may never have given. The other owners decide instead, if enough of them
+        are left.
         """
         row_key = written_row(late_write)
         slot = slot_of_row(row_key)
@@ -197,8 +200,10 @@ class Rebalancing(NodeProtocol):
         return record is None or conversion.is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
-        """Returns whether this node is declared lost, although it has been in touch with a majority for `BACK_MS`. It should
-        then keep its place. Each call also starts or resets that clock.
+        """Returns whether this node should ask to keep its place: it is declared lost, but has reached a majority of the
+        voters for `BACK_MS`.
+
+        Each call also notes when that contact has begun, or that it has ended.
         """
         if self._peers.me not in document.lost or sum(map(self._peers.is_up, document.voters)) < document.majority():
             self._back_ms = None
@@ -221,8 +226,9 @@ class Rebalancing(NodeProtocol):
         return all(map(self._peers.is_up, document.lost))
 
     def _depart(self, since: int) -> None:
-        """Proposes that this node leaves the cluster, now that all owners have what it had for them. Does nothing if the
-        owners have changed after the epoch `since`, or another proposal is under way.
+        """Proposes that this node leaves the cluster. It is called once the node has handed over all its data and hints.
+
+        Does nothing if the owners have changed after the epoch `since`, or another proposal is under way.
         """
         self._leaves_since = 0  # if the proposal fails, the timer begins again
         document = self._topology.document
@@ -257,11 +263,12 @@ class Rebalancing(NodeProtocol):
         self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
-        """Returns whether so many earlier owners of these slots know the present topology that no majority of them can follow
-        an older one. If not, it asks those that are behind.
+        """Returns whether enough owners of these slots know of the last change of owners. If not, it asks the others for
+        their epochs.
 
-        With `by_majority`, a majority has to know it, which also suffices if there was one owner less before. The condition
-        has to hold for all owners together, and for those in this node's data centre (T7).
+        It counts the owners from before the present move. By default, so many must know that the rest are no majority. With
+        `by_majority`, a majority must know, which is enough even against the majorities of a list with one owner less. The
+        condition has to hold for all these owners together, and for those in this node's data centre (T7).
         """
         local = self._topology.part(replicas, self._topology.datacenter)
         return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)

@@ -73,8 +73,10 @@ class SurplusCopies(CopySearch):
     def __init__(
         self, shared: SharedState, hints: HintedHandoff, proofs: SlotProofs, voted_slots: Callable[[], list[int] | None]
     ) -> None:
-        """Sets up the search. `voted_slots` returns the slots in which this node has votes on steps (R12), or None if it does
-        not know them yet.
+        """Sets up the search.
+
+        `voted_slots` returns the slots in which this node keeps Paxos votes on transactions (R12), or None if it does not
+        know them yet.
         """
         super().__init__(shared)
         self._hints = hints
@@ -121,8 +123,10 @@ class SurplusCopies(CopySearch):
     # -- whole slots
 
     def _drop_slots(self, wanted: bytes) -> None:
-        """Drops those of the `wanted` slots as a whole for which an owner proves that it has all records. A slot that still
-        has to wait after `POSTPONE_MS` without any drop is left to the search key by key.
+        """Drops whole slots among `wanted`, as far as an owner proves by its Merkle root that it has all their records.
+
+        It retries the slots that cannot be dropped yet. It gives up when no slot was dropped for `POSTPONE_MS`, or when none
+        can be while hints wait for a member that is down. The remaining slots are then searched key by key.
         """
         self._wait_for_turn()
         self._wait_for_writes()
@@ -164,10 +168,12 @@ class SurplusCopies(CopySearch):
         return [slot for slot in slots if slot not in settled or slot in proofs.roots]
 
     def _approve(self, proofs: _Proofs, slots: Sequence[int]) -> list[int]:
-        """Returns those of the slots whose proofs still hold, and counts them as dropped. Before the first drop, it makes
-        this node a new actor (V2).
+        """Returns those of the slots that may be dropped now, and counts them as dropped.
 
-        The store calls this when its tree has all writes, and drops the slots before anything else can run.
+        A slot qualifies if nothing needs its records, and neither its Merkle root nor its owners have changed since an owner
+        proved that it has them. Before the first drop, this node takes a new id for its dots, so that it cannot reuse a dot
+        of a dropped record (V2). The store calls this when its tree has all writes, and drops the slots before anything else
+        can run.
         """
         roots = self._store.tree.roots
         changed = self._topology.changed
@@ -186,8 +192,12 @@ class SurplusCopies(CopySearch):
         return approved
 
     def _free_among(self, slots: Sequence[int]) -> list[int]:
-        """Returns those of the slots that could be dropped now: their Merkle trees are complete, and no hint, vote, late
-        write or backup still needs their records.
+        """Returns those of the slots that could be dropped now: their Merkle trees are complete, and nothing here needs their
+        records.
+
+        A backup may need them, and so may a hint, a Paxos vote, or a write that waits to be handed over because its key has
+        become linearizable. The result is empty if the store has failed, or the hints and votes are not loaded yet, or there
+        are too many hints to check.
         """
         hints = self._hints
         late = self._shared.late_writes.keys

@@ -118,7 +118,10 @@ class Round(NodeProtocol):
 
     def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
         """Notes that a peer lacks a key of a `memory` bucket, and evicts this node's copy once a majority of the owners in
-        some data centre lacks it. These may have evicted a later write, and lost its hint (S7).
+        some data centre lacks it.
+
+        Those owners may have acknowledged and evicted a later write of the key, and lost the hint for this node. So this
+        node's copy may be outdated (S7). A linearizable key is not evicted.
         """
         lacking = (*self._lacking.get(key.local, ()), peer)
         self._lacking[key.local] = lacking
@@ -234,8 +237,9 @@ class AntiEntropy(NodeProtocol):
     ) -> None:
         """Sets up the periodic rounds.
 
-        `holds_up` tells whether steps from before a change of owners keep this node from listing its keys for a peer.
-        `convert` is called with the row key of a linearizable key whose owners cannot be repaired by a merge (V10).
+        `holds_up(peer)` tells whether this node must not list its keys for that peer yet, for example because transactions
+        from before a change of owners are unfinished. `convert` is called with the row key of a linearizable key whose owners
+        cannot be repaired by a merge (V10).
         """
         super().__init__(shared)
         self.catch_up = catch_up
@@ -286,8 +290,11 @@ class AntiEntropy(NodeProtocol):
             self.report.tally = self.tally.since(self.report.before)
 
     def catches_up(self, peer: NodeId, position: int) -> bool:
-        """Notes that a peer lacks many records from this position on, and returns whether it can be expected to copy them by
-        itself. It cannot if the position has not advanced for `PATIENCE_ROUNDS` repair intervals.
+        """Notes that a peer lacks many records from this position in the key space on, and returns whether to leave the
+        copying to that peer.
+
+        The peer's own anti-entropy should copy them. Returns False if the position has not advanced for `PATIENCE_ROUNDS`
+        repair intervals, so that this node has to send them.
         """
         before, since_ms = self.behind.get(peer, (-1, self._now.now_ms))
         if self._now.now_ms - since_ms > PATIENCE_ROUNDS * self._config.repair_interval_ms:

@@ -219,8 +219,8 @@ class Bootstrap(NodeProtocol):
     def _store_collections(self) -> bool:
         """Stores the received large collections whose pages are on the disk by now, and returns whether there were any.
 
-        If one cannot be stored, it is fetched again from all donors, because the others may have left out its slot on its
-        account.
+        A collection that cannot be stored is fetched again from all donors. The copy from another donor may have skipped its
+        slot, because with this collection the Merkle roots seemed equal.
         """
         has_stored = False
         for donor in self.donors.values():
@@ -251,10 +251,11 @@ class Bootstrap(NodeProtocol):
                 donor.add(replicas, slots)
 
     def _has_enough(self) -> bool:
-        """Returns whether enough donors of each slot are done to have given every write that a majority acknowledged.
+        """Returns whether, for each slot, the copies from enough donors are complete to include every write that a majority
+        acknowledged.
 
-        All received large collections have to be stored first, because a donor may have left out a slot whose collections
-        another donor has sent.
+        It returns False while a received large collection is not stored yet, because the copy from another donor may have
+        skipped a slot in reliance on that collection.
         """
         return not self._has_staged_collections() and all(map(self._is_copied, self.slots))
 

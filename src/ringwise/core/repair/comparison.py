@@ -72,11 +72,11 @@ class Comparison(NodeProtocol):
             keys = keys.behind(found.upto)
 
     def parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
-        """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields the findings. It divides the leaf
-        into parts, and lists only the keys of those whose hashes differ, or cannot be computed.
+        """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields a finding after each question.
 
-        `difference` is the XOR of both nodes' hashes of the leaf, if known. Once the parts add up to it, the rest of the leaf
-        is equal.
+        It divides the leaf into parts, and lists only the keys of the parts whose hashes differ, or cannot be computed.
+        `difference` is the XOR of both nodes' hashes of the whole leaf, or None if unknown. The comparison stops early once
+        the XOR of the parts' differences equals it, because the rest of the leaf is then equal.
         """
         part_bits = LEAF_SHIFT - max(PARTS_MIN - 1, key_count // PART_KEYS).bit_length()
         found = 0

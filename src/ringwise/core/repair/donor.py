@@ -104,7 +104,11 @@ class Donor(NodeProtocol):
 
     @property
     def copied_until(self) -> int:
-        """Returns a slot below which this node has stored all rows of the donor, apart from staged collections."""
+        """Returns a slot below which this node has stored all rows of the donor, or 0 while single records are still to be
+        fetched.
+
+        Large collections count as stored as soon as they are received.
+        """
         return 0 if self._differing or self._failed else self.next_slot
 
     @property
@@ -225,8 +229,11 @@ class Donor(NodeProtocol):
     # -- storing
 
     def _store_batch(self, remote: SyncPeer, batch: RowBatch) -> None:
-        """Stores a batch of the donor's rows in bulk, and merges those that the store sets aside, such as rows whose keys
-        this node has. A row that is only a checksum, or whose merge fails, is fetched later. Raises RemoteFailed.
+        """Stores a batch of the donor's rows in bulk, and then merges one by one the rows that the store could not take in
+        bulk.
+
+        Such are the rows of keys that this node already has. If the donor has sent only the checksum of a record, or the
+        merge fails, the record is queued to be fetched later. Raises RemoteFailed.
         """
         if not (batch.keys or batch.pages):
             return

@@ -22,7 +22,12 @@ from ringwise.core.peers.messages import NodeId
 
 
 class DoubtfulCopies(NodeProtocol):
-    """Notes which donors have sent each key of a `memory` bucket, and evicts the keys that a majority of the owners lacks."""
+    """Notes which present owners (donors) have sent this new owner each key of a `memory` bucket, and evicts the doubtful
+    keys.
+
+    A key is *doubtful* if a majority of its owners lacks it. They may have evicted a later write, so the copy may be
+    outdated.
+    """
 
     def __init__(self, shared: SharedState, job: Job, eviction: Eviction) -> None:
         super().__init__(shared)
@@ -50,7 +55,11 @@ class DoubtfulCopies(NodeProtocol):
                     self._job.wait(lambda then: self._store.compute(bool, then))  # Requests pass meanwhile.
 
     def _is_doubtful(self, slot: int, senders: set[NodeId]) -> bool:
-        """Returns whether the owners that have not sent a key can have acknowledged a write of it by themselves."""
+        """Returns whether the owners that have not sent a key are a majority in some data centre, and so may have had a later
+        write of it.
+
+        `senders` are the donors that have sent the key. Returns False if they include the owner whose place this node takes.
+        """
         topology = self._topology
         replicas = topology.sets[topology.owner_set[slot]]
         if replicas.leaving in senders:

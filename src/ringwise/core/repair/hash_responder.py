@@ -80,8 +80,10 @@ class HashResponder(NodeProtocol):
     """Provides this node's Merkle hashes and lists of keys, both for the questions of peers and for its own comparisons."""
 
     def __init__(self, shared: SharedState, tally: RepairTally, holds_up: Callable[[NodeId], bool]) -> None:
-        """Sets up the responder. `holds_up` tells whether steps from before a change of owners keep this node from listing
-        its keys for a peer.
+        """Sets up the responder.
+
+        `holds_up(peer)` tells whether this node must not list its keys for that peer yet, for example because transactions
+        from before a change of owners are unfinished.
         """
         super().__init__(shared)
         self._holds_up = holds_up

@@ -121,8 +121,10 @@ class Intake(NodeProtocol):
         return [rows.row_keys[at] for at in refused]
 
     def _note_bases(self, rows: Chunk) -> None:
-        """Finds the rows whose merge with this node's record would just give the peer's record. It sets their base in `rows`
-        to the checksum of this node's record, so that the store replaces that record.
+        """Marks the peer's records in `rows` that include all of this node's record of their key, and so need no merge.
+
+        The mark is the row's base, which it sets to the checksum of this node's record. The store then simply replaces that
+        record.
         """
         for at, (local, record) in enumerate(
             zip(map(self._store.find, rows.slots, rows.row_keys), rows.records, strict=True)
@@ -192,7 +194,7 @@ class Intake(NodeProtocol):
 def _is_simple(record: bytes) -> bool:
     """Returns whether a peer's record can be stored as it is, in a batch with others.
 
-    The votes of a linearizable key cannot, because they have to be in the log (R7). Nor can an indexed collection, because
-    the log gets its changes, which need a base.
+    A record with the Paxos state of a linearizable key cannot, because that state has to be in the log (R7). Nor can a large,
+    indexed collection, because it is logged as its changes from this node's present record.
     """
     return is_ordinary_state(record) and as_indexed(record) is None

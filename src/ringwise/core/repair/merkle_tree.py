@@ -186,8 +186,9 @@ class BucketTree:
         self.root_hashes[entry] ^= terms
 
     def add_leaf(self, entry: int, leaf: int) -> bytes:
-        """Adds a leaf with the hash 0 to an entry, if possible in the place of an empty leaf. Returns the new numbers of the
-        entry's leaves.
+        """Adds the leaf with the number `leaf` and the hash 0 to an entry, and returns the numbers of all the entry's leaves.
+
+        If possible, it reuses the place of a leaf whose hash has become 0.
         """
         numbers = self.leaf_numbers[entry]
         hashes = self.leaf_hashes[entry]

@@ -38,8 +38,10 @@ class RowSender(NodeProtocol):
     """Sends batches of rows to the new owners of slots, in answer to `GetRows`. It keeps at most one reader for each peer."""
 
     def __init__(self, shared: SharedState, holds_up: Callable[[NodeId], bool]) -> None:
-        """Sets up the sender. `holds_up` tells whether steps from before a change of owners keep this node from sending rows
-        to a peer.
+        """Sets up the sender.
+
+        `holds_up(peer)` tells whether this node must not send rows to that peer yet, for example because transactions from
+        before a change of owners are unfinished.
         """
         super().__init__(shared)
         self._holds_up = holds_up
@@ -63,7 +65,11 @@ class RowSender(NodeProtocol):
         self._store.compute(partial(maker.next_batch, rows_max, bytes_max), partial(self._send, link, question, maker))
 
     def _maker_for(self, peer: NodeId, question: GetRows) -> BatchMaker | None:
-        """Returns the reader of the question's ticket, or a new one. None means that the store cannot begin one now."""
+        """Returns the `BatchMaker` that reads the rows which a peer asks for, or None if the store cannot begin a read now.
+
+        If the question has the ticket of this node's last answer to the peer, that read continues. Otherwise a new read
+        begins at the question's `start`.
+        """
         reader = self._readers.pop(peer, None)
         if reader is not None and reader.ticket == question.ticket:
             return reader.maker
