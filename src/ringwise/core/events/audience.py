@@ -62,7 +62,8 @@ class Audience(NodeProtocol):
     def _add_heard(self) -> None:
         """Switches key events on for each bucket that may now have a subscriber.
 
-        If a subscriber is known, the broker is held until the changes that began without events have ended.
+        If a subscriber is known, the broker confirms no subscription until the writes that began without events have ended.
+        Otherwise the subscriber would miss their events.
         """
         silent = [each for each in self._buckets if not each.has_events or each in self.ending] if self._is_set else []
         if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
@@ -79,9 +80,10 @@ class Audience(NodeProtocol):
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
-        """Yields True for as long as changes that began before the call, or follow from those, are still under way.
+        """Yields True for as long as writes that began before the call, or follow from those, are still under way.
 
-        It gives up after half a request timeout, because peers would soon take this node for silent.
+        It gives up after half a request timeout, because the broker sends nothing meanwhile, and peers would soon stop
+        waiting for this node.
         """
         since_ms = self._now.now_ms
         for _ in range(GENERATIONS):

@@ -55,6 +55,9 @@ def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
 class ExpiryEvents(NodeProtocol):
     """Decides whether and when this node publishes the expiries that it finds. It exists only while expiry events are on.
 
+    Every owner finds an expiry, and the first live owner publishes it. The other owners *keep* it for a while. If the first
+    owner has been away, they confirm the expiry by a quorum read, and publish it, too.
+
     `restarted_ms` is the wall time of this node's start if these events were already on then, and otherwise 0. The `timer`
     calls `go_on`.
     """
@@ -116,10 +119,10 @@ class ExpiryEvents(NodeProtocol):
         self.known.forget(done_ms, self._now.wall_ms)
 
     def note(self, expiry: Expiry) -> None:
-        """Handles the expiry of this node's copy of a key, or of its fields.
+        """Handles the expiry of this node's copy of a key, or of its fields. An expiry that was handled before is ignored.
 
-        The first live owner publishes it at once, unless it is in doubt. Otherwise the node keeps the expiry, to confirm and
-        publish it later if needed.
+        The first live owner publishes it at once, unless that owner has lately been away, or a running step may still extend
+        the key's life. In all other cases the node keeps the expiry, to confirm and publish it later if needed.
         """
         me = self._peers.me
         owners = self._topology.serving[slot_of_row(expiry.row_key)]

@@ -42,6 +42,12 @@ class _Reader(Sink):
 
 
 class ExpiryReads(NodeProtocol):
+    """Makes the reads that confirm an expiry before it is published.
+
+    A step, such as a script, judges expiry by the time at which it began, so it may still extend the key's life. The read has
+    to wait for such a step.
+    """
+
     def __init__(self, shared: SharedState, reads: ReadCoordinator, updates: Updates, granter: Granter) -> None:
         super().__init__(shared)
         self._reads = reads

@@ -39,8 +39,8 @@ _EXPIRY_LETTERS = frozenset(letter for events in _OF_EXPIRY.values() for letter,
 class Announcement(Sink):
     """Collects the key events of one write or step, to be published when that is acknowledged.
 
-    It is the sink of the write or step, and passes the outcome on to `sink`. With `is_write`, it reports an update to that
-    sink as `stored`.
+    As a `Sink`, it receives the outcome of the write or step, and passes it on to `sink`. With `is_write`, it calls
+    `sink.stored` in place of `sink.updated`, because the client has sent a plain write that ran as a step.
     """
 
     def __init__(self, publisher: KeyEvents, bucket: Bucket, sink: Sink, is_write: bool = False) -> None:
@@ -58,7 +58,9 @@ class Announcement(Sink):
     # -- while it runs
 
     def begin(self) -> None:
-        """Starts a run of the step: discards the events of any earlier run, and moves to the end of the publisher's queue."""
+        """Starts an attempt of the step, which may run several times: discards the events of any earlier attempt, and moves
+        to the end of the publisher's queue.
+        """
         self.events = []
         self._found = set()
         self._publisher.enqueue(self)
@@ -136,6 +138,8 @@ class Announcement(Sink):
 class KeyEvents(NodeProtocol):
     """Queues the key events of the changes that this node coordinates, and publishes them in order once the changes are
     acknowledged.
+
+    The queue has an `Announcement` with the events of each write or step.
     """
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
@@ -314,10 +318,11 @@ class KeyEvents(NodeProtocol):
             self.expiries.note_all(expired, done_ms)
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
-        """Queues the events of an expiry for publishing. `is_late` says that the expiry was kept for a while first.
+        """Queues the events of an expiry for publishing. `is_late` says that this node has held the expiry back for a while,
+        to confirm it.
 
-        A node that has come back since the expiry had no subscribers then, so it does not count as the primary for these
-        events.
+        In cluster mode, only a slot's primary delivers its events. A node that has come back since the expiry had no
+        subscribers then, so another owner is named as the primary.
         """
         key = key_of(expiry.row_key)
         away_ms = self.expiries.away_ms if self.expiries else {}
@@ -330,8 +335,9 @@ class KeyEvents(NodeProtocol):
         self.acknowledge(announcement)
 
     def _note_vanished(self) -> None:
-        """Publishes the events of the records that the store has dropped by itself: their expiry if that has passed, and
-        otherwise `evicted`.
+        """Publishes the events of the records that the store has dropped by itself: their expiry if that has passed.
+
+        Otherwise the event is `evicted`, which only the key's first live owner publishes.
         """
         vanished = self._shared.vanished
         self._shared.vanished = []

@@ -58,8 +58,10 @@ class _AnnouncedOperation(Step, kw_only=True):
 
 
 class EventRoutes(NodeProtocol):
-    """Chooses the functions in the node's `routes`. While key events are on, they send each change to the first live owner of
-    its key.
+    """Chooses the functions through which the node runs writes and steps, its `routes`.
+
+    While key events are on, these functions forward each change to the first live owner of its key, so that one node
+    publishes the key's events in order.
     """
 
     def __init__(
@@ -100,8 +102,9 @@ class EventRoutes(NodeProtocol):
     def _is_for_another(self, key: bytes, bucket: Bucket, is_wide: bool = False) -> bool:
         """Returns whether a change of the key should be forwarded, because another node is its first live owner.
 
-        `is_wide` says that the step may use any key of the group. A change stays here if it would overtake an earlier change,
-        or if the bucket's events are ending and nothing of the key is being forwarded.
+        `is_wide` says that the step may use any key of the group. A change stays here if it would overtake an earlier change
+        that waits at this node. It also stays if the bucket's events are about to be switched off, and no earlier change of
+        the key is being forwarded.
         """
         if bucket in self._audience.ending:
             is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
@@ -141,8 +144,8 @@ class EventRoutes(NodeProtocol):
         """Returns whether this node may coordinate a write itself, because it is an owner, and no subscriber would get the
         write's events.
 
-        A write that replaces an expired value, or a record that is not in memory, counts as heard. So does any write in a
-        grouped bucket.
+        Returns False if the write may also cause an `expired` event: the record has expired, or is not in memory. It also
+        returns False in a bucket whose keys all form one group.
         """
         slot = bucket.slot_of(key)
         if bucket.grouped or self._peers.me not in self._topology.serving[slot]:
@@ -168,11 +171,11 @@ class EventRoutes(NodeProtocol):
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """Holds an operation back if this node has replaced a first owner that is down, and operations that it forwarded for
-        the key are still under way.
+        """Holds an operation back if the key's first owner is down, and operations that this node has forwarded for the key
+        are still under way, so that it does not overtake them.
 
-        Returns whether it has done so, in which case `again` is called later. In a grouped bucket, the connection holds its
-        later commands back instead (R19).
+        Returns whether it has done so, in which case `again` is called later. In a bucket whose keys all form one group, the
+        connection holds its later commands back instead (R19).
         """
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
@@ -246,8 +249,8 @@ class EventRoutes(NodeProtocol):
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
     """Returns a step that does the same as `step`, and also records its key events in `announcement`.
 
-    A step of commands has a field for that (server/commands/key_events.py). An operation without events is returned
-    unchanged.
+    A step that runs Redis commands records them by itself, and only gets the announcement (server/commands/key_events.py). An
+    operation without events is returned unchanged.
     """
     if step.name == COMMANDS:
         return structs.replace(step, announcement=announcement)

@@ -48,9 +48,11 @@ def samples_of(
     roots: Mapping[int, int],
     owner_set: Sequence[int],
 ) -> dict[int, Sample]:
-    """Adds up one bucket's figures for each set of owners, and returns the samples by the number of the set.
+    """Adds up one bucket's counts over all slots that have the same set of owners, and returns a `Sample` for each set, by
+    the set's number.
 
-    All arguments are by slot. Sets without records are left out. A `memory` bucket may have no roots.
+    All arguments are by slot: the packed counts, the number and the bytes of expired keys, the Merkle root, and the number of
+    the set. Sets without records are left out. A `memory` bucket may have no roots.
     """
     expired_keys, bytes_of_expired, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {
@@ -71,10 +73,11 @@ def _by_set(by_slot: Mapping[int, int], owner_set: Sequence[int]) -> defaultdict
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
-    """Returns the owners that agree with a sample.
+    """Returns the owners that agree with a sample, which is one owner's count of keys and Merkle root. `samples` has all
+    samples of each owner.
 
-    An owner agrees if one of its own samples has the same root and number of keys, or if its changing samples have passed
-    that number of keys.
+    An owner agrees if one of its own samples has the same root and number of keys. Under writes, owners count at different
+    moments. So an owner whose samples differ also agrees if the number lies between its lowest and its highest count.
     """
 
     def agrees(own: Sequence[Sample]) -> bool:
@@ -88,7 +91,7 @@ def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
 
 
 def best_of(samples: Samples) -> Sample:
-    """Returns the sample with which the most owners agree.
+    """Returns the sample, one owner's count of keys, with which the most owners agree.
 
     A tie goes to more records, and then to fewer live keys: an owner that lags lacks records, or still has keys that were
     deleted.
@@ -109,10 +112,11 @@ class Report(NamedTuple):
 
 
 class Census:
-    """Collects the owners' reports of their key counts, for sets of owners that are given by their numbers.
+    """Collects the owners' reports of their key counts. Slots with the same *set* of owners are counted together, and each
+    set has a number.
 
-    A set is *settled* when `need` of its owners have reported, and agree on the buckets in `exact`. `need` is like the R of a
-    level.
+    A report has a *sample* for each bucket and set: the counts and the Merkle root. A set is *settled* when `need` of its
+    owners have reported, and agree on the buckets in `exact`. `need` is like the R of a level.
     """
 
     def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:
@@ -146,7 +150,9 @@ class Census:
                     del self.unsettled[number]
 
     def total(self, bucket: int) -> Counts:
-        """Returns a bucket's counts without expired keys, as the sum of the best sample of each set that has a report."""
+        """Returns a bucket's counts without expired keys. It sums, over all sets that have a report, the sample with which
+        the most owners agree.
+        """
         return total(
             best_of(self._samples(bucket, number)).live for number in self._occupied[bucket] & self._reports.keys()
         )

@@ -25,7 +25,7 @@ REPEAT_MS = 1_000.0  # A report is repeated after this time, because it may be l
 
 
 class Space(NamedTuple):
-    """The bytes of a file system, as one node sees them."""
+    """The bytes of a file system, as one node sees them. The *reserve* is the free space that flushes and compactions need."""
 
     free_bytes: int
     reserve_bytes: int
@@ -38,11 +38,15 @@ class Space(NamedTuple):
 
     @property
     def ample_bytes(self) -> float:
-        """Returns the least room that counts as ample."""
+        """Returns how many bytes must be free above the reserve for the disk to have the level AMPLE."""
         return LOW_SHARE * (self.stored_bytes + self.reserve_bytes)
 
     def level(self, before: int) -> int:
-        """Returns how full the disk is: AMPLE, LOW or FULL. A disk that was FULL `before` needs some room to leave that level."""
+        """Returns how full the disk is: AMPLE, LOW or FULL. `before` is its previous level.
+
+        A disk becomes FULL when it is down to its reserve. It stays so until somewhat more is free, so that refusals do not
+        come and go.
+        """
         if self.room_bytes < (RESUME_SHARE * self.reserve_bytes if before == FULL else 0):
             return FULL
         return LOW if self.room_bytes < self.ample_bytes else AMPLE
@@ -55,7 +59,11 @@ def lack_room(owners: Collection[NodeId], levels: Mapping[NodeId, int]) -> bool:
 
 
 class FullDisks(NodeProtocol):
-    """Exchanges the reports on disks, and tells `Quotas` which buckets lack room. It has no timer: `measured` drives it."""
+    """Exchanges with the other members how full their disks are, as a level: AMPLE, LOW or FULL. It tells `Quotas` which
+    buckets lack room.
+
+    It has no timer: `measured` drives it.
+    """
 
     def __init__(self, shared: SharedState, quotas: Quotas) -> None:
         super().__init__(shared)
@@ -81,7 +89,8 @@ class FullDisks(NodeProtocol):
         """Updates the level of this node's disk from a new measurement, and reports it to other members.
 
         `volume` names the file system, and differs on each machine. `can_free` says that the node still has data of flushed
-        buckets to erase. A disk counts as ample until all such data on it are gone (S13).
+        buckets to erase. The disk counts as ample while any member on it has such data, because space is about to be freed
+        (S13).
         """
         self._volume = volume
         self.space = self.with_neighbours(own)

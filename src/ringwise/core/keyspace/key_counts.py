@@ -155,7 +155,11 @@ class KeyCounter(NodeProtocol):
 
 
 class _Count(NodeProtocol):
-    """Asks the owners of some buckets for their reports, and adds these to its `census`."""
+    """Asks the owners of some buckets to count their keys, and adds their reports to its `census`.
+
+    Slots with the same *set* of owners are counted together. A set is *settled* when enough of its owners have reported, and
+    agree if they have to.
+    """
 
     def __init__(
         self,
@@ -218,7 +222,7 @@ class _Count(NodeProtocol):
         return not self.census.unsettled
 
     def _ask_owners(self, *, waits: bool) -> None:
-        """Asks the owners of the unsettled sets, unless they owe a report.
+        """Asks the owners of the unsettled sets to count, except those whose answer to the last request is still awaited.
 
         With `waits`, each owner lets its pending transactions end before its first count (R21).
         """
@@ -238,7 +242,8 @@ class _Count(NodeProtocol):
     def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
         """Waits for reports until `until_ms`, or until all sets are settled, and adds them to the census.
 
-        The last round waits for this node's own report in any case.
+        With `is_last`, it waits for this node's own report even beyond `until_ms`. It calls `early` if that report gives
+        every set at least one, while others are still awaited.
         """
         me = self._peers.me
         census = self.census
@@ -287,8 +292,9 @@ class _Reporter(NodeProtocol):
     def report(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
         """Counts this node's keys of the buckets in a job, and calls `done` with the report.
 
-        With `waits`, the pending transactions have to end first (R21). The report is empty if they do not, if too many counts
-        are under way, or if the topology no longer has this `epoch`, for which alone the numbers of the sets hold.
+        With `waits`, the pending transactions have to end first (R21). The report is empty if they do not end in time, or if
+        too many counts are under way. It is also empty unless the topology has this `epoch`, because it names sets of owners
+        by numbers that change with the topology.
         """
 
         def work(job: Job) -> None:
@@ -306,7 +312,8 @@ class _Reporter(NodeProtocol):
     def _await_transactions(self, job: Job, buckets: list[Bucket]) -> bool:
         """Waits for the transactions that are pending in these buckets now, and returns whether they have ended in time.
 
-        Later transactions had shown nothing when the count began.
+        Transactions that begin later need not be counted, because no client had seen their changes when the count began.
+        Returns False at once while the node is still loading its pending transactions.
         """
         rows = self._shared.pending_rows
         deadline_ms = self._now.now_ms + AGREE_MS
@@ -323,9 +330,10 @@ class _Reporter(NodeProtocol):
         return True
 
     def _count(self, job: Job, buckets: list[Bucket]) -> Report:
-        """Returns this node's counts of the buckets, for the sets of owners that it serves and whose summaries are ready.
+        """Returns this node's counts of the buckets, for each set of owners to which it belongs.
 
-        The job pauses between portions of the work.
+        A set is left out while the store's counts of one of its slots are not ready, as after a start. The job pauses between
+        portions of the work.
         """
         store = self._store
         topology = self._topology

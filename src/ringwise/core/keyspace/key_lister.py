@@ -109,11 +109,10 @@ class KeyLister(NodeProtocol):
     def _with_pending(
         self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
     ) -> ScanReply:
-        """Returns the listing with the keys added that transactions have pending changes for, at its end and without
-        verdicts.
+        """Returns the listing extended by the keys that pending transactions are about to change.
 
-        The coordinator reads a key without a verdict, and that read waits for the transaction (R21). Many such keys end the
-        page earlier.
+        These keys come last, and without a verdict, the owner's statement whether the key exists. So the coordinator reads
+        them, and that read waits for the transaction (R21). If they are many, the page ends earlier.
         """
         end = listed.end
         count = max(1, min(question.limit, self.count_max))

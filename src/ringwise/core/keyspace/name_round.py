@@ -33,7 +33,10 @@ class Need(NamedTuple):
 
 
 class Listings:
-    """Merges the owners' lists of keys in one round of a scan."""
+    """Merges the owners' lists of keys in one round of a scan.
+
+    An owner may *skip* a slot that has only deleted or expired keys, and send the slot's Merkle root instead of listing them.
+    """
 
     def __init__(self, bucket: Bucket, end: int) -> None:
         self._slot_of = bucket.slot_of
@@ -54,8 +57,8 @@ class Listings:
         self.end = min(self.end, listed.end)
 
     def straggler(self, start: int) -> NodeId | None:
-        """Returns the owner whose list from `start` ends far earlier than all others, because it cannot skip slots that they
-        skip.
+        """Returns the owner whose list covers a far shorter range from the scan position `start` than all other lists,
+        because it lists slots that the others skip.
 
         Returns None if there is no such owner.
         """
@@ -69,12 +72,19 @@ class Listings:
         )
 
     def slots_in_doubt(self) -> list[int]:
-        """Returns the skipped slots whose dead keys the owners have to name after all (verdicts.py)."""
+        """Returns the skipped slots in which the owners may have different dead records, so that they have to list these
+        after all.
+
+        Two different dead copies of a key can merge into a live one (verdicts.py).
+        """
         return self.dead.slots_in_doubt(self._slot_of, self.end)
 
 
 class NameRound(NodeProtocol):
-    """One round of a scan: it asks owners to list their keys, until enough owners of each set have answered."""
+    """One round of a scan: it asks owners to list their keys, until enough have answered for every slot.
+
+    Each `Need` names the owners of some slots, and how many of them have to answer.
+    """
 
     def __init__(
         self,
@@ -157,7 +167,11 @@ class NameRound(NodeProtocol):
             self._listings.add(question.peer, listed)
 
     def _ask_more(self, unmet: list[Need], extra: int = 0, *, needs_extra: bool = False) -> None:
-        """Asks as many further owners of each set as it needs, and `extra` ones. Raises ReadNotAnswered if too few are left."""
+        """Asks further owners for each unmet need, until enough have answered or are being asked, and `extra` more.
+
+        Raises ReadNotAnswered if too few owners are left for a need, or with `needs_extra` if too few are left for the extra
+        ones.
+        """
         for need in unmet:
             expected = self._answers(need) + len(self._questions.keys() & need.owners)
             if expected < need.answers + extra:

@@ -55,7 +55,11 @@ def encode_file(named: int, lapsed: Lapsed) -> bytes:
 
 
 def decode_file(data: bytes) -> tuple[int, Lapsed]:
-    """Returns the named slots and the lapsed ones. Raises ValueError if the file is damaged."""
+    """Returns the slots for which clients were told that this node is the primary, and the slots that have got another
+    primary since, with the times of that.
+
+    Raises ValueError if the file is damaged.
+    """
     body = data[_CHECKSUM_BYTES:]
     if xxh3_64_digest(body) != data[:_CHECKSUM_BYTES]:
         raise ValueError("its checksum is wrong")
@@ -77,8 +81,9 @@ def _unpacked(data: bytes) -> int:
 class NamedSlots:
     """Remembers the slots for which clients in cluster mode may take this node as the primary, so that its SCAN lists them.
 
-    It also tells other members for which slots this node's maps have named them. A set of slots is an integer with one bit
-    for each.
+    A slot is *named* for a node once a client has got a slot map with that node as its primary; the map's sender tells that
+    node. A named slot *lapses* when it has another primary, and is then listed only for connections that may still use an old
+    map. A set of slots is an integer with one bit for each.
     """
 
     def __init__(self, peers: Peers, topology: Topology, compute: Callable[..., None]) -> None:
@@ -126,7 +131,7 @@ class NamedSlots:
         return listed
 
     def name(self, slots_by_primary: Mapping[NodeId, int]) -> None:
-        """Tells each member the slots for which a client has been given it as the primary.
+        """Tells each member the slots for which it is the primary in a slot map that a client is about to get.
 
         The frames leave before the reply to that client.
         """
@@ -165,9 +170,11 @@ class NamedSlots:
         return self._save_changes()
 
     def _review(self) -> None:
-        """Adds the slots that clients may expect here without a message, and lets those lapse that have another primary.
+        """Updates the named slots after a change of the cluster. Slots with another primary lapse, but only while all members
+        are up.
 
-        Slots lapse only while all members are up.
+        It also adds the slots that may have been named without a message to this node: all slots for a new member that may
+        have a former member's address, and those that older releases assume while the cluster has their format.
         """
         topology = self._topology
         if self._is_new and topology.former:

@@ -61,8 +61,8 @@ SAME_POSITION_READS = 256
 class Page(NamedTuple):
     """One page of a scan.
 
-    `cursor` is that of the next page, or 0 after the last one. `found` has the keys that exist, each with its record or
-    outline, or perhaps with b"" if only names were asked for.
+    `cursor` is that of the next page, or 0 after the last one. `found` has the keys that exist, each with its record, which
+    for a large collection has no members. If only names were asked for, the record may be b"".
     """
 
     cursor: int
@@ -164,7 +164,9 @@ class _NameFinder(NodeProtocol):
                 self._unskipped += in_doubt
 
     def _plan(self) -> tuple[int, list[Need]]:
-        """Returns the position at which the page ends at the latest, and which owners have to answer for its slots."""
+        """Returns the scan position at which the page ends at the latest, and for each set of owners of its slots, how many
+        have to answer.
+        """
         topology = self._topology
         bucket = self._query.bucket
         level = self._query.level
@@ -310,8 +312,8 @@ class _PageReader(NodeProtocol):
     def _add_found(self, batch: Names, reads: _Reads) -> None:
         """Adds those keys of a batch to the page that exist.
 
-        Raises a Failure if a read has failed, or if a key seems to be absent after a read in which a fallback node has
-        counted.
+        Raises a Failure if a read has failed. It also does if a key seems absent after a read whose quorum included a
+        fallback node, because the owners that have listed the key may not have been asked.
         """
         if reads.failures:
             raise reads.failures.popitem()[1]

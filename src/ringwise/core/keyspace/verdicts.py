@@ -32,10 +32,11 @@ ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and 
 
 
 def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
-    """Returns an owner's verdict on a record for a scan: alive or dead, followed by its checksum, or unjudged.
+    """Returns an owner's verdict on a record for a scan: "alive" or "dead", followed by the record's checksum, or "unjudged".
 
-    An unjudged key has to be read. That holds for an unreadable record (None), a linearizable key that may have expired
-    (V10), and a large collection that is not decoded. An absent record (b"") gives b"".
+    If all owners give the same verdict, the scan need not read the key. An unjudged key has to be read: an unreadable record
+    (None), an incomplete record of a fallback node, a large collection, or a linearizable key that is not deleted, whose
+    expiry needs agreement (V10). An absent record (b"") gives b"".
     """
     if not record:
         return _UNJUDGED if record is None else b""
@@ -55,7 +56,11 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
 
 
 class DeadCopies:
-    """Compares what the owners of a page say about their dead records."""
+    """Compares what the owners say about their deleted or expired keys in one page of a scan, because two different dead
+    copies can merge into a live key.
+
+    An owner may *skip* a slot that has only dead records, and send the slot's Merkle root instead of listing them.
+    """
 
     def __init__(self) -> None:
         self._verdicts: dict[bytes, bytes] = {}  # by key
@@ -82,7 +87,9 @@ class DeadCopies:
         return bool(self._roots) and not self._roots.keys().isdisjoint(slots)
 
     def slots_in_doubt(self, slot_of: Callable[[bytes], int], end: int) -> list[int]:
-        """Returns the slots before position `end` that an owner has skipped, and in which another may have other dead records."""
+        """Returns the slots before the scan position `end` that one owner has skipped, and in which another owner may have
+        different dead records.
+        """
         named = self._roots.keys() & map(slot_of, self._verdicts) if self._roots else ()
         return sorted(slot for slot in self._differing.union(named) if slot << POSITION_BITS < end)
 
@@ -104,7 +111,9 @@ def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
 
 
 def _common(columns: Sequence[list[bytes | None]]) -> list[bytes | None]:
-    """Returns for each key the verdict that all columns have, or None if they differ. Each column is that of one owner."""
+    """Returns for each key the verdict on which all owners agree, or None if they differ. Each column has one owner's
+    verdicts, key by key.
+    """
     common = columns[0] if columns else []
     for column in columns[1:]:
         if column != common:

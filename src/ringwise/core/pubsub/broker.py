@@ -45,8 +45,10 @@ class Subscriber(Protocol):
 
 
 class Broker:
-    """Delivers published messages to this node's subscribers, and exchanges messages and subscriptions with each peer through
-    a feed.
+    """Delivers published messages to this node's subscribers, and exchanges messages and subscriptions with each peer.
+
+    A *feed* is the ordered exchange with one peer. A *topic* is a channel, a pattern or a shard channel. A peer is *silent*
+    if it has acknowledged nothing for a request timeout.
     """
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, config: NodeConfig, started_ms: int) -> None:
@@ -205,8 +207,8 @@ class Broker:
         return sum(feed.dropped for feed in self._feeds.values())
 
     def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
-        """Delivers a message to this node's subscribers of these topics, unless it repeats an expiry that was delivered
-        before.
+        """Delivers a message to this node's subscribers of these topics, unless it is an `expired` event that another owner
+        has already reported.
 
         The message has waited for `waited_ms` at its sender. Clients that have subscribed well after its publication do not
         get it.
@@ -247,8 +249,8 @@ class Broker:
     # -- peers
 
     def receive(self, link: Link, frame: FeedFrame) -> None:
-        """Handles a peer's frame: applies its changes of subscriptions, delivers its messages, and answers the clients that
-        have waited for it.
+        """Handles a peer's frame: applies its changes of subscriptions, delivers its messages, and resumes the clients that
+        have waited for its acknowledgement.
 
         The sender may be a member that this node has not heard of yet. Frames of former members are ignored.
         """
@@ -273,7 +275,11 @@ class Broker:
         self._note(self._feeds.values())
 
     def hold(self, is_held: bool) -> None:
-        """Stops all sending and confirming while `is_held` is true, and resumes it afterwards (core/events/audience.py)."""
+        """Stops sending frames and confirming subscriptions while `is_held` is true, and resumes both afterwards.
+
+        So no subscriber of key events is confirmed while writes that began without events are still under way
+        (core/events/audience.py).
+        """
         if self._is_held and not is_held:
             self._peers.turn.asked |= turn_end.MESSAGES
             self._is_held = False

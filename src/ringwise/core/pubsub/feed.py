@@ -45,8 +45,9 @@ class _Sent(NamedTuple):
 class Feed:
     """Exchanges subscriptions and published messages with one peer, in order and at most once.
 
-    `run` distinguishes this run of the node from earlier ones. `own` has the number of this node's subscribers for each
-    topic.
+    Both travel in batches, which are numbered within a *session*. A new session begins when either node restarts, or after a
+    long silence. `run` is a number that differs for each start of this node. `own` has the number of this node's subscribers
+    for each topic.
     """
 
     def __init__(
@@ -93,7 +94,8 @@ class Feed:
     def is_known(self) -> bool:
         """Returns whether this node knows all subscriptions that the peer has confirmed to its clients.
 
-        This node must also have a feed for each member that the peer knew when it answered.
+        That needs the peer's answer to this node's latest request for them. This node must also know a topology as new as the
+        peer's at that answer, so that it has a feed for each member that the peer knew.
         """
         return self._answered == self._asked and self.epoch >= self._answer_epoch
 
@@ -125,7 +127,8 @@ class Feed:
         self.added = len(other._queue)
 
     def doubt(self) -> None:
-        """Asks the peer for its latest subscriptions, because it may have confirmed some without this node.
+        """Asks the peer for its latest subscriptions, because the peer may have confirmed some to its clients without waiting
+        for this node.
 
         Queued messages wait until the peer has answered.
         """
@@ -201,9 +204,10 @@ class Feed:
             deliver(message, frame.sent_ms - message.at_ms)
 
     def _join(self, frame: FeedFrame) -> bool:
-        """Returns whether the frame belongs to the present session, after moving to the peer's session if that is greater.
+        """Returns whether the frame belongs to the present session, after moving to the peer's session if that has a greater
+        number.
 
-        If either node has restarted, it begins a new session, and returns False.
+        If the frame shows that either node has restarted, it begins a new session, and returns False.
         """
         if frame.session < self._session:
             self._owes_frame = True
@@ -241,7 +245,8 @@ class Feed:
     # -- sending
 
     def make_batches(self, version: int) -> None:
-        """Packs the waiting changes of subscriptions and messages into numbered batches, as many as the window has room for.
+        """Packs the waiting changes of subscriptions and messages into numbered batches, until WINDOW_BYTES are
+        unacknowledged.
 
         `version` is the present version of this node's subscriptions. Messages for which the peer has no subscriber are left
         out.

@@ -31,15 +31,21 @@ class Exclude(Protocol):
 
 
 def mutex_name(group: bytes) -> bytes:
-    """Returns the name of the mutex that orders the messages of steps on a group of keys: the group's name as a hash tag.
+    """Returns the name of the mutex that orders the messages which steps on a group of keys publish: the group's name in
+    braces.
 
-    The braces matter for a grouped bucket, whose group has an empty name, which is already the name of its lease.
+    The name must differ from that of the group's lease. Without the braces, both would be empty in a bucket whose keys all
+    form one group.
     """
     return b"{%b}" % group
 
 
 class PublishingOrder:
-    """Queues the steps of this node's clients that publish messages, until this node has the mutex of their group of keys."""
+    """Queues the steps of this node's clients that publish messages, such as scripts, until this node has the mutex of their
+    group of keys.
+
+    So subscribers get the messages in the order in which the steps have run, on whichever nodes.
+    """
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
         self._exclude = exclude

@@ -64,10 +64,10 @@ class Sentinel:
         self._timer.run()
 
     def replica_of(self, named: Member) -> Member:
-        """Chooses and returns a ready node for the reads of clients, if possible another than the master `named`.
+        """Chooses and returns a ready node for the reads of clients, if possible a different node than the master `named`.
 
-        If it were the master, a hang would cost clients a second timeout. If the choice changes, subscribers are told that
-        the previous replica is down.
+        If one node were both, and hung, a client would wait for two timeouts. If the choice changes, subscribers are told
+        that the previous replica is down.
         """
         members = self._topology.members
         before = self._replica

@@ -32,7 +32,10 @@ PAUSE_MS = 2_000.0  # after a round that failed
 
 
 class TombstoneCollector(NodeProtocol):
-    """Collects the tombstones of the slots of which this node is the first owner."""
+    """Collects the dead records, those of deleted or expired keys, in the slots of which this node is the first owner.
+
+    A search finds them in the expiry index. A *round* then checks thousands of them with all owners, and drops them.
+    """
 
     def __init__(
         self,
@@ -76,8 +79,10 @@ class TombstoneCollector(NodeProtocol):
 
     @property
     def waiting(self) -> int:
-        """Returns about how many dead records this node has yet to collect: those that it has found, or its share of all its
-        tombstones.
+        """Returns about how many dead records this node has yet to collect.
+
+        While a member is away, that is the last count of the records that wait for it. Otherwise it is the greatest of the
+        records found, the records postponed, and this node's share of the tombstones that it stores.
         """
         search = self._search
         if (held_up := self.backlog.present) is not None:

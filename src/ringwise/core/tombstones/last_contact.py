@@ -32,7 +32,11 @@ class Contact(NamedTuple):
 
 
 class LastContacts(NodeProtocol):
-    """Knows when this node has last sent anything to each peer."""
+    """Knows when this node has last sent anything to each peer.
+
+    Such a *contact* is dated by the node's hybrid clock, and by the next actor under which the node will write (V2). A write
+    that is later by both cannot have been sent then.
+    """
 
     def __init__(self, shared: SharedState, started_ms: int) -> None:
         super().__init__(shared)
@@ -42,9 +46,10 @@ class LastContacts(NodeProtocol):
         self._timer = self._timers.add(self._break_hung_links)
 
     def note_incoming(self, link: Link) -> None:
-        """Remembers a link that a peer has opened. If gossip calls that peer dead, it sets the timer that breaks hung links.
+        """Remembers a link that a peer has opened.
 
-        Such a member may dial again, and then hang.
+        If gossip calls that peer dead, it sets the timer that breaks hung links, because such a peer may have connected again
+        only to hang once more.
         """
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
@@ -75,7 +80,8 @@ class LastContacts(NodeProtocol):
         """Records the present clock and next actor as the last contact with each peer to which a frame was sent since the
         last call.
 
-        A date that is too late is safe, because it only keeps more expired values.
+        The contact is thus dated later than it was. That is safe: the node then assumes that an absent peer knows more keys,
+        and reclaims fewer expired values.
         """
         if sent_to := self._peers.sent_to:
             self._by_peer.update(dict.fromkeys(sent_to, Contact(self._clock.last, self._dots.next_actor)))

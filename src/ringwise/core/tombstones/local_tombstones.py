@@ -65,7 +65,7 @@ DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
 
 @dataclass(eq=False, slots=True)
 class Lookup:
-    """Collects which of some dead records this node has in the same form, and which it does not have at all."""
+    """Collects which of some dead records this node has with the same digest, and which it does not have at all."""
 
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
@@ -86,7 +86,11 @@ class Lookup:
 
 
 class LocalTombstones(NodeProtocol):
-    """Looks up and drops the dead records of this node, for itself and for others."""
+    """Looks up and drops the dead records of this node, for the round of tombstone collection that a slot's first owner runs.
+
+    A *dead record* is that of a deleted or expired key, or the versions that a removed member has left in a living
+    collection. The first owner names it by its row key and digest. A node's copy is *the same* if it has that digest.
+    """
 
     def __init__(
         self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys, disk_marks: DiskMarks
@@ -174,7 +178,7 @@ class LocalTombstones(NodeProtocol):
         """Runs `work` on the records from `start` on, in portions, and loads the pages that each portion needs first. Calls
         `then` after the last portion.
 
-        `work` gets the positions of a portion in `records`, and a function that it must call to continue.
+        `work` gets the indexes of a portion in `records`, and a function that it must call to continue.
         """
         end = len(records)
         members = []
@@ -206,11 +210,12 @@ class LocalTombstones(NodeProtocol):
     # -- checking
 
     def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor: int = 0) -> None:
-        """Finds the records that this node has in the same form and dead, or does not have at all, and passes their positions
-        to `then`.
+        """Finds which of the records this node has with the same digest and dead, or does not have at all, and passes their
+        indexes in `records` to `then`.
 
-        `then` is called only when this node's copies are on its disk. `floor` is set in a round's second check, when all
-        owners have agreed that the records are dead. The node then refuses frames with older stamps.
+        `then` is called only when this node's copies are on its disk. `floor` is 0, except in a round's second check, when
+        all owners have agreed that the records are dead. It is then a stamp, and the node refuses frames with older stamps
+        from now on.
         """
         if floor and self._observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
@@ -226,7 +231,9 @@ class LocalTombstones(NodeProtocol):
         self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
 
     def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
-        """Has the store read the dead records of which it has no cached summary (`Remains`), and then calls `then`."""
+        """Makes sure that the store has cached a summary (`Remains`) of each of these dead keys, by reading those that lack
+        one, and then calls `then`.
+        """
         row_keys = [row_key for row_key, _, member in records if member is None]
         if unknown := list(compress(row_keys, map(not_, self._store.remains(row_keys)))):
             self._store.read_remains(unknown, self._dead_since_ms, then)
@@ -254,8 +261,10 @@ class LocalTombstones(NodeProtocol):
         ]
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
-        """Compares the records at these positions with this node's copies, and notes in `lookup` which are the same or
-        absent. It loads copies that are not in memory.
+        """Compares the records with these indexes in `lookup.records` with this node's copies, and notes in `lookup` which
+        are the same or absent.
+
+        It loads copies that are not in memory.
         """
         # hot path
         confirmed = lookup.confirmed
@@ -326,7 +335,8 @@ class LocalTombstones(NodeProtocol):
         """Drops one portion of the dead records, as far as they are unchanged, and calls `then`. Records that are not in
         memory are loaded first.
 
-        A linearizable key keeps a record with only its flag for one more round (V10).
+        A linearizable key keeps a record with only its linearizable flag for one more round (V10). Nothing is dropped while
+        the store has failed, or the node has to keep its records for a backup (S8).
         """
         # S8: the first owner keeps the records, too, and finds them again.
         if self._shared.keeps_records or self._store.failed:
@@ -399,10 +409,10 @@ class LocalTombstones(NodeProtocol):
         return list(compress(records, map(not_, known)))
 
     def _drop_by_step(self, slot: int, row_key: bytes, record: bytes, names: list[bytes]) -> None:
-        """Starts an agreed step that drops the traces of the removed members `names` from a register of release 0.4.0, if
-        this node is the first owner.
+        """Starts a linearizable update that drops the versions of the removed members `names` from a Paxos record of release
+        0.4.0, if this node is the first owner.
 
-        The owners have to agree on this change (V10). If they do not, the members are due again later.
+        The owners have to agree on this change (V10). If they do not, a later round finds the members again.
         """
         bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
@@ -412,7 +422,9 @@ class LocalTombstones(NodeProtocol):
     # -- questions of other nodes
 
     def answer_check(self, link: Link, message: CheckTombstones) -> None:
-        """Answers the first owner's question which of some dead records this node has in the same form, or not at all."""
+        """Tells the first owner which of the dead records in its message this node has with the same digest, or does not have
+        at all.
+        """
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
         if not refusal and len(self._unsynced) >= QUESTIONS_MAX:
             refusal = messages.OVERLOADED
@@ -435,16 +447,19 @@ class LocalTombstones(NodeProtocol):
             self.quiesce(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
 
     def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
-        """Calls `then` when all work that this node has under way has ended, and all members have stored a later disk mark of
+        """Calls `then` when all work that this node has under way has ended, and all members have stored a newer disk mark of
         this node.
 
-        Every member then refuses a copy of this node's disk from before that moment (T9).
+        A disk mark says how far a node's disk has got. With it, every member refuses this node if it returns with an older
+        copy of its disk, which could have values whose tombstones are gone (T9).
         """
         self._barrier.ask(partial(self._disk_marks.publish, then, asker), asker)
 
     @property
     def publish_ms(self) -> float:
-        """Returns for how many milliseconds the exchange of disk marks may delay the answer of a member that is quiescent."""
+        """Returns for how many milliseconds a member's answer to `quiesce` may be delayed after its work has ended, while all
+        members store its disk mark (T9).
+        """
         return self._disk_marks.publish_ms
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:

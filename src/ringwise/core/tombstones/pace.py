@@ -26,7 +26,11 @@ STEP_MS = 10.0  # between two steps while it has work
 
 
 class CollectionPace(NodeProtocol):
-    """Decides how much work the tombstone collector may do in each step, which is one run of its timer."""
+    """Decides how much work the tombstone collector may do in each step, which is one run of its timer.
+
+    Clients' writes add to the collector's budget, so that collection keeps up with them. A *page* is the number of keys that
+    one search of the expiry index, or one frame, handles.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)

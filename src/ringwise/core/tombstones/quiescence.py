@@ -28,7 +28,9 @@ GENERATIONS = 3
 
 
 class Background(Protocol):
-    """A protocol that keeps states for other nodes outside of a job. The barrier sees all jobs by itself (core/jobs/)."""
+    """A protocol that holds records for other nodes without running as a job, so that the quiescence barrier has to ask it.
+    The barrier sees all jobs by itself (core/jobs/).
+    """
 
     @property
     def is_quiescent(self) -> bool:
@@ -46,8 +48,9 @@ class _Question:
 
 
 class QuiescenceBarrier(NodeProtocol):
-    """Tells when all work that was under way on this node at some moment has ended. Questions are few, because each member
-    asks one at a time.
+    """Tells when all work that was under way on this node at some moment has ended.
+
+    A *question* is one call of `ask` that waits for this. Questions are few, because each member asks one at a time.
     """
 
     def __init__(
@@ -57,8 +60,10 @@ class QuiescenceBarrier(NodeProtocol):
         background: Sequence[Background],
         has_steps: Callable[[int], bool],
     ) -> None:
-        """Creates the barrier. `has_steps` tells whether a step with a receipt is still under way that had begun by a given
-        request id (R19).
+        """Creates the barrier.
+
+        `has_steps` gets a request id, and tells whether a step that had begun by that request is still under way with a
+        receipt: the stored reply by which a second owner knows that the command has run (R19).
         """
         super().__init__(shared)
         self._hints = hints
@@ -80,7 +85,8 @@ class QuiescenceBarrier(NodeProtocol):
     def end_turn(self) -> None:
         """Registers the questions of this turn, and answers those whose work has ended.
 
-        It runs at the end of a turn, when no batch is open, so every operation waits for a peer or for the disk.
+        It runs at the end of a turn of the event loop, when all requests of the turn have been sent. So every unfinished
+        operation shows as a pending request to a peer or to the disk.
         """
         if self._new:
             new = self._new
@@ -97,7 +103,8 @@ class QuiescenceBarrier(NodeProtocol):
         """Calls the question's callback if all work that it waits for has ended, and the log is on the disk. Returns whether
         it has done so.
 
-        When one generation of work has ended, the question first goes on to the work that this generation has started.
+        Ending work can start more, as a read starts a repair. So each time the awaited work has ended, the question goes on
+        to wait for the work that is under way then, GENERATIONS times in all.
         """
         if not (self._hints.is_quiescent_without(question.absent) if question.absent else self._hints.is_quiescent):
             return False
@@ -117,10 +124,10 @@ class QuiescenceBarrier(NodeProtocol):
         return True
 
     def _is_on_disk(self, question: _Question) -> bool:
-        """Returns whether the log is on the disk as far as it reached at the first call for this question. That first call
-        asks for a sync.
+        """Returns whether the log is synced up to where it ended when this method was first called for the question. That
+        first call asks for a sync.
 
-        A power failure must not bring back records that this node has handed over and deleted.
+        Otherwise a power failure could bring back records that this node has handed over to another node and deleted.
         """
         store = self._store
         if question.log_position < 0:

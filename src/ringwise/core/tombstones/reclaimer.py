@@ -74,8 +74,10 @@ class Candidate(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, record: bytes, wall_ms: int) -> Candidate | None:
-        """Returns a candidate for this dead record, or None if the record has nothing to lose, or has to stay as it is. A
-        worker may call it.
+        """Returns a candidate for this dead record, or None if it has no values or members whose space could be freed.
+
+        It also returns None for a record that has to stay as it is: one in a `memory` bucket, a Paxos record of release
+        0.4.0, or a fallback node's incomplete record. A worker may call it.
         """
         if is_memory_row(row_key) or needs_conversion(record) or versions.is_partial(record):
             return None
@@ -98,7 +100,9 @@ class Candidate(NamedTuple):
         return outage.hides(*origin) if origin else outage.hides_key(self.dead)
 
     def covers(self, copy: bytes) -> bool:
-        """Returns whether this record has seen all writes of a peer's copy, which may be a stub."""
+        """Returns whether this record has seen all writes of a peer's copy. For a large collection, `copy` may be a stub,
+        which has only the context.
+        """
         theirs = progress_of(copy) if is_stub(copy) else Progress.of(versions.seen_dots(copy))
         return Progress.of(self.dead.state).includes(theirs)
 
@@ -107,8 +111,10 @@ Copies = list[tuple[Candidate, list[NodeId]]]  # Each candidate comes with the p
 
 
 class Reclaimer(NodeProtocol):
-    """Replaces expired records by small remainders while a member is away, in the slots of which this node is the first live
-    owner.
+    """Frees the space of expired values while a member is away, and tombstone collection has to wait.
+
+    It replaces an expired record by its *remainder*, the same record without values and members, if the absent members cannot
+    have heard of the key. It does so in rounds, in the slots of which this node is the first live owner.
     """
 
     def __init__(
@@ -220,8 +226,8 @@ class Reclaimer(NodeProtocol):
         return Outage([Contact(each.stamp, each.next_actor) for each in replies]), min(each.wall_ms for each in replies)
 
     def _compare(self, frame: list[Candidate], absent: list[NodeId]) -> Copies:
-        """Reads the peers' copies of the candidates. Returns the candidates of which no peer has a further write, each with
-        the peers that have a copy.
+        """Reads the peers' copies of the candidates. Returns the candidates for which no peer has a write that this node
+        lacks, each with the peers that have a copy.
 
         If an owner is absent, all peers are asked, because any of them may be its fallback node.
         """
@@ -250,10 +256,11 @@ class Reclaimer(NodeProtocol):
         return [each for row_key, each in copies.items() if row_key not in objected]
 
     def _replace(self, copies: Copies, absent: list[NodeId]) -> None:
-        """Replaces each expired record by its remainder, here and at the peers that have a copy. Receipts and decisions are
-        dropped instead.
+        """Replaces each expired record by its remainder, here and at the peers that have a copy.
 
-        A peer that misses its frame keeps the whole record, until repair or a handover reaches it.
+        Internal records with a command's reply (receipts) or a transaction's outcome (decisions) are dropped instead, because
+        their keys were never used before, so no older value can come back. A peer that misses its frame keeps the whole
+        record, until repair or a handover reaches it.
         """
         remainders = defaultdict[tuple[NodeId, NodeId], list[Row]](list)
         dropped = defaultdict[NodeId, list[Candidate]](list)

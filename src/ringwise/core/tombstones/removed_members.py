@@ -31,8 +31,9 @@ class _Run(NamedTuple):
 
 
 class RemovedMembers(NodeProtocol):
-    """Lists the traces of removed members that living collections still have. The collections take turns, so a large one
-    holds up no other.
+    """Lists the removed members of which living collections still have versions, so that tombstone collection can drop these.
+
+    The collections take turns, so a large one holds up no other.
     """
 
     def __init__(self, shared: SharedState) -> None:

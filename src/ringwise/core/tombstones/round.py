@@ -92,10 +92,11 @@ class Round(NodeProtocol):
     # -- the phases
 
     def _check(self, floor: int) -> None:
-        """Asks all owners about the candidates, and keeps only the records that each owner has in the same form, or not at
-        all.
+        """Asks all owners about the round's dead records, and keeps only those that each owner has with the same digest, or
+        not at all.
 
-        `floor` is 0 in the first check. In the second, it is the stamp before which the owners refuse frames.
+        `floor` is 0 in the first check. In the second, it is a stamp, and the owners refuse frames with older stamps from
+        then on.
         """
         for owner, records, reply in self._ask_owners(self._candidates.by_owner, partial(self._ask_to_check, floor)):
             self._note_agreement(owner, records, reply.positions)
@@ -182,7 +183,8 @@ class Round(NodeProtocol):
     def _take_frame(self, owner: NodeId, began_ms: float) -> list[DeadRecord]:
         """Returns the next records to send to an owner, and notes them as sent.
 
-        The list is empty if the owner's link has no room, or if the phase that began at `began_ms` is ahead of its pace.
+        The list is empty if the owner's link has no room, or if it is too early: the frames of one check or drop are spread
+        over up to PHASE_MS from `began_ms`.
         """
         link = self._peers.links.get(owner)
         if owner != self._peers.me and (link is None or not link.ready()):

@@ -171,8 +171,9 @@ class DeadRecordSearch(NodeProtocol):
     def _find_in_outage(
         self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
     ) -> None:
-        """Reads one page of the expiry index, and gives its dead records to the reclaimer, because no round can begin while a
-        member is away.
+        """Reads one page of the expiry index while a member is away, when no round of collection can begin.
+
+        The dead records go to the reclaimer, which frees the space of their values meanwhile. So `then` gets no records.
         """
         candidates = list[Candidate | None]()
         since_ms = self._now.wall_ms - self._config.collect_after_ms
@@ -187,8 +188,8 @@ class DeadRecordSearch(NodeProtocol):
         self._local.find_due(min(limit, PAGE_NAMES // 2), self.live_slots(), True, found, on_living, on_dead)
 
     def _add_collection(self, epoch: int, row_key: bytes, state: IndexedCollection) -> None:
-        """Queues the cleanup of a living collection: of its expired fields, the traces of its removed members, and its
-        replaced types.
+        """Queues the cleanup of a living collection: of its expired fields, of the versions that removed members have left,
+        and of the members of a type that a later write has replaced.
         """
         if 0 < state.totals.first_expiry_ms <= self._now.wall_ms - self._config.collect_after_ms:
             self._fields.add(row_key)
@@ -239,7 +240,7 @@ class DeadRecordSearch(NodeProtocol):
     # -- slots
 
     def _own_slots(self) -> bytes:
-        """Returns a byte for each slot: 1 if this node is its first owner. Of a slot that moves, nothing is collected (T4)."""
+        """Returns a byte for each slot: 1 if this node is its first owner, and the slot is not moving to other owners (T4)."""
         topology = self._topology
         me = self._peers.me
         if self._first_owned[0] != topology.epoch:

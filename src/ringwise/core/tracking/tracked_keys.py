@@ -84,7 +84,8 @@ class TrackedKeys(NodeProtocol):
     """Keeps the keys that this node's clients may have cached, watches them at their owners, and invalidates them when they
     change.
 
-    It sends nothing until a client has read a key, or has named a prefix.
+    The messages between this node and the owners are numbered within a *session*. If one may be lost, a new session begins,
+    and all clients drop their caches. Nothing is sent until a client has read a key, or has named a prefix.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -233,7 +234,8 @@ class TrackedKeys(NodeProtocol):
         """Collects an owner's report that a key with a tracked prefix has changed. Clients get one invalidation when all live
         owners have reported, or after GATHER_MS.
 
-        Every report is followed by an invalidation, because a client may have read from this owner since the last one.
+        A report that comes later causes another invalidation, because a client may meanwhile have read the old value from
+        that owner.
         """
         gathered = self._gathered.setdefault(change.row_key, _Gathered(self._now.now_ms + GATHER_MS))
         self._timer.at(gathered.until_ms)
@@ -312,8 +314,8 @@ class TrackedKeys(NodeProtocol):
     def _drop_caches(self, trackers: list[Tracker]) -> None:
         """Tells these clients to drop their whole caches, and sends all tracked prefixes to the members again.
 
-        A client with prefixes may read through other nodes meanwhile. So it drops its cache once more when all members have
-        the prefixes.
+        Until the members have the prefixes, a client may cache values whose changes nobody reports. So a client with prefixes
+        drops its cache once more afterwards.
         """
         self._drop_all(trackers)
         if self._with_prefixes:

@@ -160,9 +160,10 @@ class WatchedKeys(NodeProtocol):
     # -- changes
 
     def _note_stored(self, chunks: list[bytes]) -> None:
-        """Reports to each watcher which of its keys and prefixes the logged chunks have changed.
+        """Reports to each watching node which of its keys, and of the keys with its prefixes, were changed by `chunks`, the
+        rows that this turn has logged.
 
-        It runs at the end of a turn, before any reply that tells of these records.
+        It runs at the end of the turn, before any reply that shows the new records.
         """
         # hot path
         row_keys = {
@@ -180,8 +181,8 @@ class WatchedKeys(NodeProtocol):
     def _with_checksums(self, row_keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
         """Returns each changed row key with the checksum of its present record.
 
-        A key whose record is gone is left out, because only its tombstone was collected. In a `memory` bucket it stays,
-        because it may have been evicted.
+        A key whose record is gone is left out: its tombstone was collected, which clients cannot see. In a `memory` bucket
+        such a key is included, because it may have been evicted.
         """
         found = [(row_key, self._store.find(slot_of_row(row_key), row_key)) for row_key in row_keys]
         return [

@@ -93,6 +93,9 @@ RunTransfer = Callable[[Transfer, bytes], Transferred]  # also gets the result o
 class CatchUp(NodeProtocol):
     """Gets the changes of a large collection that this node lacks from another owner, and answers such questions of other
     nodes.
+
+    Few changes come as a delta. For a very large collection, a *transfer* builds the new state in the background, in bounded
+    memory.
     """
 
     def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
@@ -110,8 +113,10 @@ class CatchUp(NodeProtocol):
         return self._transfers.has_since(row_key, self._now.now_ms - self._timeout_ms / 4)
 
     def is_backlogged(self, row_key: bytes, local: bytes) -> bool:
-        """Returns whether this node should refuse further deltas of a collection, and leave them to hints. That is so while
-        it copies the collection, and its record `local` already has many changes that wait for the missing ones.
+        """Returns whether this node should refuse further deltas of a collection, and leave them to hints.
+
+        That is so while a long transfer of the collection is under way, and the record `local` has already taken many changes
+        out of order. Each such change makes the next one slower.
         """
         if not (self._transfers.running and self.is_copying(row_key)):
             return False
@@ -136,8 +141,9 @@ class CatchUp(NodeProtocol):
         """Fetches the changes of a key that this node lacks from the peer, and merges them into this node's record. `then`
         gets the merged state, or None if that has failed.
 
-        If the `peer_waits` for an answer, `then` gets None as soon as the changes do not fit into one frame, because this
-        node would otherwise count as late. `is_string` says that the peer has a string, which it sends in one frame.
+        `peer_waits` says that the peer waits for this node's answer to a request. `then` gets None as soon as it is clear
+        that the changes do not fit into one frame, so that the answer is not late; the fetch goes on. `is_string` says that
+        the peer has a string, which it sends in one frame.
         """
         local = self._store.find(slot, row_key)
         if local is None:
@@ -194,8 +200,8 @@ class CatchUp(NodeProtocol):
     def _catch_up(self, peer: NodeId, is_string: bool, job: Job, missing: MissingChanges) -> bytes | None:
         """Gets the missing changes from the peer, and returns the merged state, or None if that has failed.
 
-        It takes the cheapest way that works: a delta in one frame, a supplement that comes in pages, or a mirror of the
-        peer's collection, which is made range by range.
+        It takes the cheapest way that works: a delta in one frame; all versions that this node has not seen, in several
+        frames; or a copy of the peer's collection, made by comparing ranges of members.
         """
         local = missing.local
         fetcher = Fetcher(job, peer, missing.slot, missing.row_key)
@@ -216,10 +222,10 @@ class CatchUp(NodeProtocol):
         return self._transfer(partial(self._mirror, fetcher, missing), job, missing)
 
     def _mirror(self, fetcher: Fetcher, missing: MissingChanges, transfer: Transfer, earlier: bytes) -> Transferred:
-        """Makes a copy of the peer's collection, the mirror, and returns it with its join with the local state. It starts
-        from the state here that is most like the peer's, so that few ranges have to be sent.
+        """Makes a copy of the peer's collection, the mirror, and returns the mirror and its merge with the local state.
 
-        `earlier` is the result of the previous transfer of the key, or b"".
+        It starts from the state here that is most like the peer's, so that few members have to be sent. `earlier` is the
+        result of the previous transfer of the key, or b"".
         """
         like = (self._store.find(missing.slot, missing.row_key) if missing.is_stored else earlier) or missing.local
         like = self.staged.next_body(missing.row_key, like) or like
@@ -264,10 +270,11 @@ class CatchUp(NodeProtocol):
         return self._keep(missing, record, state) if missing.is_stored else state
 
     def _keep(self, missing: MissingChanges, record: bytes, state: bytes) -> bytes | None:
-        """Merges `state` into this node's present record, which may be newer than the question, and logs the changes. Returns
-        the stored record, or None if it cannot be stored or is no longer wanted.
+        """Merges `state` into this node's present record, which may have changed since the peer was asked, and logs the
+        changes.
 
-        `record` is what the peer has sent. It is empty if a transfer has just made the state from the present record.
+        Returns the stored record, or None if it cannot be stored, or this node no longer keeps the key. `record` is what the
+        peer has sent. It is empty if a transfer has just made `state` from the present record.
         """
         slot = missing.slot
         row_key = missing.row_key

@@ -71,11 +71,10 @@ class _Attempt(NamedTuple):
 
 
 class Copying(NodeProtocol):
-    """Builds large collections for commands such as COPY, and sends them in chunks to the owners of the target key. The
-    owners keep the result, the *body*, staged until a step puts it in place.
+    """Builds large collections for commands such as COPY, and sends them in chunks to the owners of the target key.
 
-    Its jobs do not hold up the collection of tombstones (V8). A body has versions of a new actor, and only a step makes a
-    record of it.
+    The owners *stage* the result, the *body*: they keep it aside, invisible, until a step stores it under the key. These jobs
+    need not hold up tombstone collection (V8), because a body has only new dots, and so cannot bring back a deleted version.
     """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
@@ -117,11 +116,11 @@ class Copying(NodeProtocol):
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
     ) -> Outcome | Unstaged:
-        """Returns the outcome of staging a copy for a step, if an earlier run of this very command has staged it from equal
-        `sources`.
+        """Returns the outcome of staging a copy for a step, if an earlier attempt of this very command has staged it from
+        equal `sources`.
 
-        Otherwise returns an `Unstaged`, with which the caller stages the copy before it runs the command again. Returns Busy
-        if the sources have changed during `ATTEMPTS_MAX` copies.
+        Otherwise returns an `Unstaged`, with which the caller stages the copy, and then runs the command again. Returns Busy
+        if the sources have changed during each of `ATTEMPTS_MAX` copies.
         """
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
@@ -158,8 +157,10 @@ class Copying(NodeProtocol):
         return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
 
     def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
-        """Asks all owners whether they still have the large copy for which `stub` stands, either staged or in their record.
-        Calls `then` with True only if every owner answers that it has not.
+        """Asks all owners whether they still have a large copy, either staged or in their record. `stub` identifies the copy
+        by its checksum and context.
+
+        Calls `then` with True only if every owner answers that it lacks the copy.
         """
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
@@ -211,7 +212,9 @@ class _Owners(NodeProtocol):
 
 
 class _Copy(NodeProtocol):
-    """Builds one large copy, and stages it at the owners of its target, on the fiber of a job."""
+    """Builds one large copy on the fiber of a job, and *stages* it: the owners of the target key keep it aside until a step
+    stores it under that key.
+    """
 
     def __init__(
         self, shared: SharedState, job: Job, owners: _Owners, bucket: Bucket, key: bytes, level: Level
@@ -286,8 +289,10 @@ class _Copy(NodeProtocol):
         return chunk
 
     def _build_chunk(self, chunks: _Chunks[P]) -> P | Failure:
-        """Has a worker build the next chunk, and returns it, or the Failure if that fails. If the builder sorts, the sorted
-        runs that it hands back are written to the disk on the way.
+        """Has a worker build the next chunk, and returns it, or the Failure if that fails.
+
+        If the builder has to sort more than fits into memory, it hands back sorted portions, which this method writes to the
+        disk.
         """
         try:
             built = self._compute(chunks, None)
@@ -306,8 +311,10 @@ class _Copy(NodeProtocol):
         return built
 
     def _spill(self, run: Tree) -> Tree:
-        """Writes the pages of a sorted run to the disk, and returns an equal tree that refers to them. Raises WritesStopped
-        if they cannot be written.
+        """Writes `run`, a tree with one sorted portion of the entries, to the disk, and returns an equal tree that refers to
+        the written pages.
+
+        Raises WritesStopped if they cannot be written.
         """
         try:
             trees: list[Tree] = self._job.wait(partial(self._store.stage, self._slot, self._row_key, [run]))

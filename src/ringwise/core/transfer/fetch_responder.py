@@ -37,8 +37,11 @@ class _Supplement:
 
 
 class FetchResponder(NodeProtocol):
-    """Answers the nodes that fetch missing changes of a large collection. It keeps each answer, a *supplement*, while its
-    pages are being fetched.
+    """Answers the nodes that fetch missing changes of a large collection. It keeps each answer while its pages are being
+    fetched.
+
+    An answer is a *supplement*, which has all versions that the peer has not seen. A very large collection is instead
+    compared by the hashes of ranges of its members.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -51,7 +54,8 @@ class FetchResponder(NodeProtocol):
 
     def goes_by_ranges(self, row_key: bytes, record: bytes) -> bool:
         """Returns whether this record is so large that the nodes compare it range by range, rather than send a supplement.
-        They do so if that holds for the record of either node.
+
+        They compare ranges if either node's record is that large. A bucket that stores no pages never does.
         """
         return may_have_pages(row_key) and reconciliation.is_worth_ranges(record)
 

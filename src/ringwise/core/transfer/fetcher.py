@@ -31,8 +31,11 @@ class Fetcher:
         self._row_key = row_key
 
     def read(self, digest: bytes) -> bytes | None:
-        """Tells the peer what this node has of the key, in `digest`, and returns what the peer sends in one frame: the
-        missing changes, or a stub if they are too large. Returns None if the peer has the same record.
+        """Tells the peer what this node has of the key, in `digest`, and returns the missing changes, which the peer sends in
+        one frame.
+
+        If they are too large, the result is a stub, which has only the peer's checksum and context. Returns None if this node
+        lacks nothing.
         """
         reply = self._ask(Read(*self._head(), False, [self._slot], [self._row_key], [digest]), ReadReply)
         if reply is None or reply.refused:

@@ -80,7 +80,11 @@ _decode_batch = msgpack.Decoder(
 
 
 class OlderRestoreReceiver(NodeProtocol):
-    """Takes one batch of `RW.RESTORE LOAD` at a time."""
+    """Takes the batches of `RW.RESTORE LOAD`, with which the `ringwise restore` of releases up to 0.8.0 sends a backup, one
+    at a time.
+
+    A batch has whole records, or one *chunk* of a large collection.
+    """
 
     def __init__(self, shared: SharedState, receiver: RestoreReceiver) -> None:
         super().__init__(shared)
@@ -90,7 +94,11 @@ class OlderRestoreReceiver(NodeProtocol):
         self._assembly: Assembly | None = None
 
     def load(self, backup: str, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]) -> None:
-        """Takes the bytes from `offset` on of a batch of `size` bytes. After the last piece, it stores the batch."""
+        """Takes one piece of a batch of `size` bytes, which begins at `offset` in the batch. After the last piece, it checks
+        and stores the batch.
+
+        Calls `done` with a Failure, or with None.
+        """
         self._receiver.run(partial(self._load, backup, offset, size, piece), done)
 
     def _load(self, backup: str, offset: int, size: int, piece: bytes, job: Job) -> None:
@@ -119,7 +127,10 @@ class OlderRestoreReceiver(NodeProtocol):
             self._is_storing = False
 
     def _take_chunk(self, job: Job, backup: str, assembly: Assembly, is_complete: bool) -> None:
-        """Keeps the collection for its next chunk, with its pages on the disk if they are many. Stores a complete one."""
+        """Stores a restored collection if it `is_complete`, and otherwise keeps it until its next chunk comes.
+
+        `assembly` has the chunks so far. Their pages are written to the disk first if they take too much memory.
+        """
         row_key = assembly.head.row_key
         slot = slot_of_row(row_key)
         self._receiver.admit(backup, [slot], [row_key[:BUCKET_BYTES]], assembly.stamp)
@@ -135,9 +146,11 @@ class OlderRestoreReceiver(NodeProtocol):
 
 
 def checked(data: bytearray, assembly: Assembly | None = None) -> CheckedBatch | tuple[Assembly, bool]:
-    """Returns the checked rows of a batch. For a chunk, it returns the collection so far, and whether that is complete.
+    """Decodes and checks a batch of `RW.RESTORE LOAD`, and returns its rows.
 
-    Raises RecordDamaged, PageUnreadable and msgspec.DecodeError.
+    If the batch is a chunk of a large collection, it returns `assembly` extended by that chunk, and whether the collection is
+    complete. Raises RecordDamaged or msgspec.DecodeError for bad input, and PageUnreadable if a page of an earlier chunk
+    cannot be read.
     """
     batch = _decode_batch(data)
     if not isinstance(batch, RestoredChunk):
@@ -167,7 +180,9 @@ def needs_chunks(row_key: bytes, record: bytes) -> bool:
 
 
 def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
-    """Yields the encoded chunks of a record that has a large collection. Raises PageUnreadable."""
+    """Yields the encoded chunks in which `RW.RESTORE LOAD` sends a large collection. Raises PageUnreadable if a page cannot
+    be read.
+    """
     state = collection_in(record)
     assert state is not None
     if sorted_set := state.by_type.get(SORTED.entry):
@@ -191,9 +206,10 @@ def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
 
 
 class Assembly(Struct, frozen=True):
-    """Has the chunks of one collection that have come so far. All methods raise RecordDamaged.
+    """Has the chunks of one restored collection that have come so far. Its methods raise RecordDamaged if the chunks are
+    invalid.
 
-    It never changes, so a chunk that was refused can come again.
+    An assembly never changes, so a chunk that was refused can come again.
     """
 
     head: _Head
@@ -256,7 +272,10 @@ class Assembly(Struct, frozen=True):
         return structs.replace(self, trees=trees, totals=totals, lacking=lacking)
 
     def record(self) -> bytes:
-        """Returns the record of the collection after its last chunk, if the checksum is right and its trees match each other."""
+        """Returns the record of the collection, once its last chunk has come.
+
+        Raises RecordDamaged if the checksum is wrong, or the collection's indexes do not match its members.
+        """
         bodies = list(map(self._body, range(len(self.totals))))
         rest = self.rest
         state = of_bodies(bodies, rest.siblings, Progress.of(rest, self.head.missing), rest.world, rest.partial)
@@ -296,7 +315,11 @@ class Assembly(Struct, frozen=True):
         return names, rows
 
     def _demanded(self, body: int, names: list[bytes], rows: list[Row]) -> int:
-        """Returns the hash of the entries that these members need in the tree of removed fields and in the derived tree."""
+        """Returns the combined hash of the entries that these members must have in the collection's other two trees: the
+        removed fields and the second index.
+
+        The sender's entries for these trees are checked against this hash. `body` is the number of the members' type.
+        """
         stamps = zip(names, map(self._empty(body).removal_stamp, rows), strict=True)
         derivation = DERIVATIONS.get(self.head.content_types[body])
         derived = filter(None, map(derivation.entry_of, names, rows)) if derivation else ()

@@ -69,7 +69,7 @@ class CheckedBatch(NamedTuple):
 
 @dataclass
 class _Stream:
-    """Has what this node has got of one task."""
+    """Has what this node has received of one task, a part of the backup."""
 
     ingestion: Ingestion
     position: int = 0  # So many bytes have come.
@@ -78,7 +78,12 @@ class _Stream:
 
 
 class RestoreReceiver(NodeProtocol):
-    """Stores the rows of a restore. The methods that get a `Job` wait on its fiber, and raise a Failure for the command."""
+    """Stores the rows that the command `ringwise restore` sends to this node.
+
+    The command divides the backup into *tasks*. The batches of one task for this node form a *stream*. A *note* records that
+    all rows of a task are on this node's disk, so that a repeated restore can skip the task. The methods that get a `Job`
+    wait on its fiber, and raise a Failure for the command.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -92,7 +97,7 @@ class RestoreReceiver(NodeProtocol):
         return self._topology.document.restoring if self._topology.document is not None else ""
 
     def update_condition(self) -> None:
-        """Tells operators whether a restore is under way. After its end, the streams and the notes are dropped."""
+        """Shows in the node's status whether a restore is under way. If none is, it also drops the streams and the notes."""
         if self.backup:
             self._conditions.set(
                 "restoring",
@@ -110,20 +115,26 @@ class RestoreReceiver(NodeProtocol):
     def take_piece(
         self, backup: str, stream: bytes, position: int, size: int, piece: bytes, done: Callable[[Failure | None], None]
     ) -> None:
-        """Takes the bytes of a stream from `position` on, which belong to a batch of `size` bytes. Stores a complete batch.
+        """Appends `piece` to a stream, at the byte offset `position`. The piece belongs to a batch of `size` bytes, which is
+        stored once it is complete.
 
-        After `Overloaded`, the command may send the piece again. Any other failure ends the stream.
+        Calls `done` with a Failure, or with None. After `Overloaded`, the command may send the piece again. Any other failure
+        ends the stream.
         """
         self.run(partial(self._take_piece, backup, stream, position, size, piece), done)
 
     def end_task(
         self, backup: str, stream: bytes, position: int, note: TaskNote, done: Callable[[Failure | None], None]
     ) -> None:
-        """Brings all rows of a stream of `position` bytes onto the disk, and then the note of its task."""
+        """Ends a task: flushes all rows of its stream to the disk, then saves `note`, and calls `done` with a Failure or
+        None.
+
+        `position` is the number of bytes that the stream must have had.
+        """
         self.run(partial(self._end_task, backup, stream, position, note), done)
 
     def forget_tasks(self, backup: str, done: Callable[[Failure | None], None]) -> None:
-        """Deletes all notes, so that the next run sends this node everything again."""
+        """Deletes all notes, so that the next `ringwise restore` sends this node everything again."""
 
         def forget(job: Job) -> None:
             self.check_backup(backup)
@@ -159,7 +170,10 @@ class RestoreReceiver(NodeProtocol):
         self.wait_for_disk(job, partial(self.notes.add, note))
 
     def _take_stream(self, name: bytes, position: int) -> _Stream:
-        """Removes a stream from the table and returns it, so that no other request uses it. Position 0 begins a new stream."""
+        """Removes a stream from the table and returns it, so that no other request uses it. Position 0 begins a new stream.
+
+        Raises Refused if the stream has not had exactly `position` bytes, and Overloaded if there are too many streams.
+        """
         stream = self._streams.pop(name, None)
         if not position:
             oldest_ms = self._now.now_ms - IDLE_STREAM_MS
@@ -174,7 +188,9 @@ class RestoreReceiver(NodeProtocol):
     # -- storing
 
     def store_batch(self, job: Job, backup: str, ingestion: Ingestion, batch: CheckedBatch) -> None:
-        """Ingests a batch. The rows that the store sets aside replace the present records of their keys."""
+        """Loads a checked batch into the store in bulk. Rows that the store cannot take in bulk are written one by one, in
+        place of their keys' present records.
+        """
         ingested = None
         try:
             while ingested is None:
@@ -204,7 +220,10 @@ class RestoreReceiver(NodeProtocol):
             self._let_others_work(job)
 
     def replace(self, backup: str, row_key: bytes, state: bytes, logged: bytes = b"") -> None:
-        """Stores a record in the place of the key's present one. The log gets `logged`, if that is given. It may wait."""
+        """Stores `state` in place of the key's present record, and waits if that record first has to be loaded.
+
+        If `logged` is given, the log gets these bytes as the record, instead of an encoding of `state`.
+        """
         slot = slot_of_row(row_key)
         while (present := self._store.find(slot, row_key)) is None:
             self._loader.wait_for(slot, row_key)
@@ -223,13 +242,19 @@ class RestoreReceiver(NodeProtocol):
             raise Refused(self._store.failure)
 
     def check_room(self, backup: str) -> None:
-        """Does what `check_backup` does, and raises Overloaded if a flush has to come before the next batch."""
+        """Raises Refused unless this backup is being restored and the store can write, and Overloaded if a flush has to come
+        before the next batch.
+        """
         self.check_backup(backup)
         if self._store.overloaded or self._store.ingested_share >= 1:
             raise Overloaded("restore", 1)
 
     def admit(self, backup: str, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> None:
-        """Raises Refused unless this node is to store rows of these slots and buckets. Its clock follows their stamp."""
+        """Checks that this node may store a batch, and advances its clock to `stamp`, the batch's greatest.
+
+        Raises Refused if this backup is not being restored, the node does not own one of the slots, one of the buckets
+        `prefixes` does not exist, or the stamp is impossible.
+        """
         self.check_backup(backup)
         topology = self._topology
         is_owner = all(slot < topology.slots and topology.stores(self._peers.me, slot) for slot in slots)
@@ -272,12 +297,14 @@ class RestoreReceiver(NodeProtocol):
             raise Refused(f"{failure}: {error}") from error
 
     def _let_others_work(self, job: Job) -> None:
-        """Goes on in a later turn."""
+        """Suspends the job until a later turn of the event loop."""
         job.wait(partial(self._store.compute, bool))
 
 
 def encode_batch(batch: RowBatch) -> bytes:
-    """Returns the bytes in which a command sends a batch. They have a checksum, because pages have none of their own."""
+    """Returns the bytes in which `ringwise restore` sends a batch. They begin with a checksum, because the pages of large
+    collections have none of their own.
+    """
     return with_checksum(msgpack.encode(batch))
 
 
@@ -290,9 +317,10 @@ def check_encoded_batch(data: bytes | bytearray) -> CheckedBatch:
 
 
 def check_batch(batch: RowBatch) -> CheckedBatch:
-    """Checks what a join takes on trust: the slot of each key, the content of each record, and the form of each page.
+    """Checks a batch from a client for what is taken on trust from a member: the slot of each key, the content of each
+    record, and the form of each page.
 
-    The members of a large collection are not decoded. Raises RecordDamaged and msgspec.DecodeError.
+    The members of a large collection are not decoded. Raises RecordDamaged or msgspec.DecodeError if the batch is invalid.
     """
     keys = batch.keys + [each.key for each in batch.pages]
     row_keys = row_keys_in(keys)
@@ -310,7 +338,12 @@ def check_batch(batch: RowBatch) -> CheckedBatch:
 
 
 def _check_row(row_key: bytes, record: bytes, states: dict[bytes, bytes]) -> int:
-    """Checks a record or a head, and returns its greatest stamp. If the memtable needs another form, `states` gets that."""
+    """Checks a restored record, which for a large collection is only its head without the pages, and returns its greatest
+    stamp.
+
+    If the memtable keeps the record in another form, that form is added to `states`. Raises RecordDamaged if the record is
+    invalid.
+    """
     if not is_head(record):
         stamp = check_record(record)
         if (state := indexed_if_large(record)) is not record:

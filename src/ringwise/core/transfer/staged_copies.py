@@ -51,15 +51,19 @@ class _Copy:
 
 
 class StagedCopies(NodeProtocol):
-    """Receives the chunks of large copies whose target this node owns. It keeps each finished copy, the *body*, until a step
-    places it under its key, or it is given up.
+    """Receives the chunks of large copies, such as those of COPY, whose target key this node owns.
+
+    It *stages* each finished copy, the *body*: it keeps the body aside until a step *places* it under its key, or it is given
+    up. That step sends only a *stub*, with the checksum and the context of the result.
     """
 
     def __init__(
         self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
     ) -> None:
-        """Begins without any copy. `is_pending` tells whether this node has accepted changes in a slot that are not settled
-        (R12). `is_proposed` tells whether it may still store a change of a row key, as its leaseholder.
+        """Begins without any copy. The two functions tell whether a step may still place a copy.
+
+        `is_pending` tells whether this node has accepted Paxos proposals in a slot whose outcome it does not know yet (R12).
+        `is_proposed` tells whether this node, as the leaseholder, may still store a change of a row key.
         """
         super().__init__(shared)
         self._is_pending = is_pending
@@ -106,8 +110,10 @@ class StagedCopies(NodeProtocol):
             self._store.compute(partial(_with_chunk, copy.growing, message), partial(self._grown, copy, message, reply))
 
     def _start_of(self, bucket: Bucket, message: NextChunk) -> Growing | None:
-        """Returns the collection to which a copy's first chunk is added: an empty one, or the earlier body that the copy
-        amends. Returns None if this node lacks that body, or it is incomplete.
+        """Returns the collection to which a copy's first chunk is added: an empty one, or an earlier body if the copy sends
+        only the rows that have changed since.
+
+        Returns None if this node lacks that body, or it is incomplete.
         """
         if isinstance(message, StageChunk):
             return Growing.empty(message.role)
@@ -159,8 +165,10 @@ class StagedCopies(NodeProtocol):
         return list(filter(None, own))
 
     def next_body(self, row_key: bytes, record: bytes) -> IndexedCollection | None:
-        """Returns a complete staged copy for this key whose versions `record` has not seen, or None. A peer whose state is
-        far from the record has probably just placed that copy.
+        """Returns a complete staged copy for this key whose versions `record` has not seen, or None.
+
+        If a peer's state differs much from `record`, the peer has probably just placed that copy. So the copy is the best
+        start for catching up with the peer.
         """
         state = state_of(record)
         return next(

@@ -22,7 +22,7 @@ Saved = Callable[[BaseException | None], None]
 
 
 class TaskNote(Struct, array_like=True, frozen=True):
-    """Says that a node has all its rows of a task."""
+    """Says that a node's disk has all its rows of one task, a part of the backup that is being restored."""
 
     task: Annotated[bytes, Meta(max_length=16)]
     records: Annotated[int, Meta(ge=0)]  # The task has so many, for all owners together.
@@ -34,7 +34,9 @@ _decode_list = msgpack.Decoder(list[TaskNote]).decode
 
 
 def decode_notes(data: bytes) -> dict[bytes, TaskNote]:
-    """Returns the notes in the result of `TaskNotes.encode`, by their tasks. Raises RecordDamaged."""
+    """Decodes what `TaskNotes.encode` has written, and returns the notes of a restore's finished tasks, by task. Raises
+    RecordDamaged if the bytes are damaged.
+    """
     if with_checksum(data[CHECKSUM_BYTES:]) != data:
         raise RecordDamaged("the notes of a restore fail their checksum")
     try:
@@ -44,7 +46,9 @@ def decode_notes(data: bytes) -> dict[bytes, TaskNote]:
 
 
 class TaskNotes:
-    """Has the notes of one node, and keeps them in a file."""
+    """Remembers in a file which tasks of a restore, the parts of the backup, this node has finished. It has one *note* for
+    each.
+    """
 
     def __init__(self, compute: Callable[..., None]) -> None:
         """Begins without notes. `compute` runs a function in a worker, and calls back with its error."""
@@ -55,7 +59,10 @@ class TaskNotes:
         self._is_saving = False
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
-        """Takes over the file, if there is one. `save` replaces it, or raises OSError. `warn` logs a `reason`."""
+        """Loads the notes from `saved`, the content of the file, if there is one. A damaged file counts as having no notes.
+
+        `save` replaces the file, or raises OSError. `warn` logs the `reason` why the file is damaged.
+        """
         self._save = save
         try:
             self._by_task = decode_notes(saved) if saved else {}
@@ -66,7 +73,7 @@ class TaskNotes:
         return with_checksum(msgpack.encode(list(self._by_task.values())))
 
     def add(self, note: TaskNote, then: Saved) -> None:
-        """Keeps a note, and calls `then` when the file has it."""
+        """Adds a note, and calls `then` with None once the file has it, or with the error if it cannot be saved."""
         if len(self._by_task) >= NOTES_MAX:
             then(OverflowError(f"a restore has at most {NOTES_MAX} tasks"))
             return

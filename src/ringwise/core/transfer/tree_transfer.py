@@ -60,9 +60,10 @@ class Transfer(NodeProtocol):
 
     def join_mirror(self, ask: Callable[[bytes], bytes], state: bytes, given: bytes | None) -> Transferred:
         """Makes a copy of the peer's collection, the mirror, by fetching the ranges in which it differs from `state`. Returns
-        the mirror, and its join with `given`.
+        the mirror, and its merge with `given`.
 
-        If `given` is None, it joins the record that the store has at the end. `ask` returns the peer's answer to a question.
+        If `given` is None, it merges with the record that the store has at the end. `ask` returns the peer's answer to a
+        question. No mirror is made if the peer is behind, or sends its record whole (see `Transferred`).
         """
         for _ in range(MIRRORS_MAX):
             ranges = Reconciliation(state)
@@ -106,8 +107,11 @@ class Transfer(NodeProtocol):
         raise RecordDamaged("it changes faster than it can be joined")
 
     def _after(self, chunks: Iterator[CollectionChunk], state: bytes, local: bytes) -> bytes:
-        """Applies all chunks of a long change to `state`, each in a worker, and returns the result. Changed pages are written
-        to the disk whenever they take too much memory, unless the state is just this node's record `local`.
+        """Applies all chunks of a long change to `state`, each in a worker, and returns the result. A chunk is a function
+        from one state to the next.
+
+        Changed pages are written to the disk whenever they take too much memory, unless the state so far is this node's
+        unchanged record `local`.
         """
         while (following := self._compute(partial(_next_chunk, chunks, state))) is not None:
             state = following if following is local else self._within(following, self._bytes_max())
