@@ -76,7 +76,7 @@ class NodeJobs:
     ) -> None:
         self.last: Job | None = None
         self.last_backups = read_last_backups(data_dir)
-        self.undo = UndoOrders(node, flushed, data_dir)
+        self.undo = UndoOrders(node, flushed)
         self._node = node
         self._store = store
         self._engine = engine

@@ -8,14 +8,12 @@ from __future__ import annotations
 import secrets
 import time
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 
 from ringwise.core.errors import Busy, Refused
 from ringwise.core.node import Node
 from ringwise.core.undo.order import Order, Progress
 from ringwise.runtime.flushed_data import FlushedData
-from ringwise.storage.backups.flushed import DIRECTORY, FETCHED
 from ringwise.storage.backups.old_copies import MergedCopies
 
 LAPSE_S = (
@@ -32,16 +30,15 @@ class _Begun(NamedTuple):
 class UndoOrders:
     """Implements `Undo` of server/jobs.py."""
 
-    def __init__(self, node: Node, flushed: FlushedData, data_dir: Path) -> None:
+    def __init__(self, node: Node, flushed: FlushedData) -> None:
         self._node = node
         self._flushed = flushed
-        self._fetched_path = data_dir.absolute() / DIRECTORY / FETCHED
         self._last: _Begun | None = None
         self._wanted_until_s = 0.0
 
     def begin(self, order: Order) -> str:
         self.check_idle()
-        copies = MergedCopies(order, self._node.id, self._flushed.opened(order.flush), self._fetched_path)
+        copies = MergedCopies(order, self._node.id, self._flushed.opened(order.flush))
         self._wanted_until_s = time.monotonic() + LAPSE_S
         progress = self._node.undo.start(order, copies, partial(self._why_stop, order.flush))
         self._last = _Begun(secrets.token_hex(8), order.flush, progress)

@@ -53,30 +53,27 @@ TYPES = {
     "lock": ("SET {key} {token} NX", "DEL {key}", "GET {key}"),
 }
 COUNTERS = "counter", "field", "score"
-TRANSFER = "MULTI; INCR {}; INCR {}; EXEC"
+# This is a script, because a MULTI may run in pieces during a partition.
+TRANSFER = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INCR',KEYS[2])) 2 {} {}"
 PAIR = "cold-a:counter", "cold-b:counter"  # Only transactions increment these two, so they stay equal.
 
 
 class _Caller:
-    """A client that sends some commands, and hands the reply to the last one to a function."""
+    """A client that sends one command, and hands its reply to a function."""
 
     number = 0
 
-    def __init__(self, machine: Machine, lines: str, then: Callable[[Any], None]) -> None:
+    def __init__(self, machine: Machine, line: str, then: Callable[[Any], None]) -> None:
         self.open: deque[list[Operation]] = deque()
-        self._left = lines.count(";") + 1
         self._reader = hiredis.Reader(encoding="ascii")
         self._then = then
-        commands = (encode_command(*line.encode().split()) for line in lines.split(";"))
-        machine.connect(self).send(b"".join(commands))
+        machine.connect(self).send(encode_command(*line.encode().split()))
 
     def received(self, connection: Connection, data: bytes) -> None:
         self._reader.feed(data)
-        while (reply := self._reader.gets()) is not False:
-            self._left -= 1
-            if not self._left:
-                connection.close()
-                self._then(reply)
+        if (reply := self._reader.gets()) is not False:
+            connection.close()
+            self._then(reply)
 
     def disconnected(self, connection: Connection, reason: str) -> None:
         self._then(hiredis.ReplyError(reason))
@@ -221,7 +218,7 @@ class UndoSimulation(Simulation):
 
         def begin(member: bytes, order: Order) -> None:
             machine, node = working[member]
-            copies = MergedCopies(order, member, machine.kept_flush.opened, None)
+            copies = MergedCopies(order, member, machine.kept_flush.opened)
             orders[machine] = order, node.undo.start(order, copies, why_stop)
 
         head = FLUSH, before.encode(), before.bucket(0).prefix, keepers
@@ -270,7 +267,7 @@ class UndoSimulation(Simulation):
         if not machine.up:
             self._unanswered -= 1
             return
-        lines, changes = self._draw()
+        line, changes = self._draw()
         self._changes += changes
 
         def answered(reply: Any) -> None:
@@ -280,7 +277,7 @@ class UndoSimulation(Simulation):
             for change in changes if is_done else ():
                 change.acknowledged_ms = self._scheduler.now_ms
 
-        _Caller(machine, lines, answered)
+        _Caller(machine, line, answered)
 
     def _draw(self) -> tuple[str, list[Change]]:
         """Returns the next command line of a client, with the changes that it makes."""

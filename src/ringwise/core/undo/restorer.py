@@ -84,10 +84,7 @@ class Restorer(NodeProtocol):
                 progress.error = str(error)
             except Exception as error:  # The engines raise bare Exception. Each step was whole, so the node goes on.
                 progress.error = str(error) or repr(error)
-            try:
-                work.compute(copies.close)
-            except OSError as error:
-                progress.error = progress.error or f"the fetched rows cannot be removed: {error}"
+            work.compute(copies.close)
             progress.has_ended = True
 
         self._shared.jobs.start(run, holds_records=never)

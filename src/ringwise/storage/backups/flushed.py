@@ -5,7 +5,6 @@
                    42.note
                    42.pin            an undo of this flush is unfinished
                    snapshot/ …       the engines with their rows, as in a backup
-            undo/fetched             an undo that runs has fetched these rows from other members
 
 Invariant: the store has all rows of a note that lies outside of a directory. So a note is moved or removed, durably, before
 its rows are purged. A note that a power cut loses only makes this node count as one without a copy.
@@ -35,7 +34,6 @@ from ringwise.storage.memtable.purge import range_of
 
 DIRECTORY = "flushed"
 SNAPSHOT = "snapshot"
-FETCHED = Path("undo", "fetched")  # A start removes its directory, since that has no note.
 NOTES_MAX = 32
 NEWEST_KEPT = 8  # However small they are, so many of the latest flushes stay.
 SLOTS_AT_ONCE = 256

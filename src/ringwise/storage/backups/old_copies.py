@@ -9,7 +9,6 @@ section waits in a file, because it may have a collection that does not fit into
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -31,6 +30,8 @@ from ringwise.storage.errors import ReadFailed, StorageError
 from ringwise.storage.integrity.contents import ENTRY, SECTION_BYTES, bucket_of
 from ringwise.storage.integrity.verification import PAGE_BYTES, PAGE_CACHE_BYTES, PAGE_ROWS_MAX
 from ringwise.storage.pages.reader import PageReader
+
+CACHE_KIB = 16 * 1024  # Fetched rows stay in memory up to this size.
 
 
 class _Rows:
@@ -175,15 +176,11 @@ class MergedCopies:
     _database: sqlite3.Connection
     _reader: _Reader
 
-    def __init__(self, order: Order, me: NodeId, own: OpenSnapshot | None, path: Path | None) -> None:
-        """`own` is this node's snapshot, if it has one. The fetched rows wait in the file `path`, or else in memory.
-
-        `close` removes the directory of that file.
-        """
+    def __init__(self, order: Order, me: NodeId, own: OpenSnapshot | None) -> None:
+        """`own` is this node's snapshot, or None if it has none open."""
         self._order = order
         self._me = me
         self._own = own
-        self._path = path
         self._copies: dict[NodeId, _Copy] = {}  # This node's is the first.
         self._fetched: dict[NodeId, _FetchedRows] = {}
         self._unsettled: Unsettled | None = None
@@ -191,13 +188,11 @@ class MergedCopies:
 
     def open(self, contents: Mapping[NodeId, bytes]) -> None:
         document = Document.decode(self._order.document)
-        if self._path is not None:
-            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._path.unlink(missing_ok=True)
-        self._database = sqlite3.connect(self._path or ":memory:", check_same_thread=False)
+        # Without a name, SQLite makes a file in TMPDIR once its cache is full, and no crash leaves that file behind.
+        self._database = sqlite3.connect("", check_same_thread=False)
         self._is_open = True
         self._database.executescript(
-            "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; "
+            f"PRAGMA journal_mode = OFF; PRAGMA cache_size = -{CACHE_KIB}; "
             "CREATE TABLE rows (donor BLOB, key BLOB, record BLOB, PRIMARY KEY (donor, key))"
         )
         if self._me in self._order.keepers:
@@ -245,5 +240,3 @@ class MergedCopies:
     def close(self) -> None:
         if self._is_open:
             self._database.close()
-            if self._path is not None:
-                shutil.rmtree(self._path.parent)
