@@ -110,6 +110,10 @@ def test_a_merge_keeps_both_after_the_run_that_has_named_it(cluster, tmp_path, s
         assert (counts["keys"], counts["written"], counts["merged"], counts["newer"]) == (7, written, 0, 2)
     assert ask("MGET", "visits", "motto", "lock") == ["101", "new", "second"] and ask("ZCARD", "board") == 5_001
     assert all(ask("LRANGE", name, 0, -1) == [*elements, "new job"] for name, elements in queues.items())
+    if source == "flush":  # The keys of a grouped bucket have another slot.
+        ask("RW.BUCKET", "CREATE", "grouped", "GROUPED", "yes")
+        assert "9 keys" in run("--bucket", 0, "--as", "grouped")
+        assert call(cluster.port, "LRANGE", "long queue", 0, -1, db="grouped") == jobs
     run("--replace")
     assert ask("GET", "visits") == "100" and ask("ZCARD", "board") == 5_000
 

@@ -7,10 +7,15 @@ import pytest
 from msgspec import msgpack
 from tests.server.fake import Connection, FakeNode
 
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import visible_version
+from ringwise.core.errors import DisksFull
+from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import saved_values
 from ringwise.core.operations.load import Verdict
+from ringwise.core.operations.saved_merge import merge_part
 from ringwise.core.operations.saved_values import Member, SavedPart, parts_of
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.undo.order import verdict_of_both
 from ringwise.sim.small_trees import small_trees
 
@@ -222,3 +227,19 @@ def test_a_sum_that_overflows_changes_nothing(key):
 )
 def test_a_part_that_no_backup_has_is_refused(key, part):
     assert str(key.run("RW.MERGE", "k", msgpack.encode(part))).startswith("ERR") and not key.node.records
+
+
+@pytest.mark.parametrize("before", ["SET k old", "SADD k a b"])
+def test_a_full_bucket_refuses_only_what_would_add_to_it(key, before):
+    key(before)
+    [part] = map(msgpack.encode, key.save())
+    bucket = key.node.bucket
+    bucket.is_full = True
+
+    def working_copy(record):
+        return WorkingCopy(record, 1, 1, DotSource(b"n" * 6, b"i" * 4), HybridClock(500), bucket)
+
+    assert merge_part(working_copy(*key.node.records.values()), 0, part) == EQUAL
+    with pytest.raises(DisksFull):
+        merge_part(absent := working_copy(b""), 0, part)
+    assert not absent.record
