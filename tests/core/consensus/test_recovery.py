@@ -79,7 +79,7 @@ KEEPERS = {
     "a failed log": lambda owner, is_on: setattr(owner.a.store, "failed", is_on),
     "a lost document": lambda owner, is_on: setattr(owner.votes, "voted_epoch", owner.a.topology.epoch + is_on),
     "a backup": lambda owner, is_on: owner.a.step_pause.begin(lambda: None) if is_on else owner.a.step_pause.end(),
-    "a read-only check": lambda owner, is_on: setattr(owner.votes, "looking", {NAME} if is_on else set()),
+    "a read-only check": lambda owner, is_on: setattr(owner.votes, "being_checked", {NAME} if is_on else set()),
     "a transaction": lambda owner, is_on: setattr(owner.votes, "checks", {1: owner.now_ms} if is_on else {}),
 }
 

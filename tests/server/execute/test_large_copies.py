@@ -410,7 +410,9 @@ def test_a_copy_that_cannot_be_amended_is_built_anew(reason, monkeypatch):
 def test_the_parts_of_a_node_of_the_release_before_are_taken(monkeypatch):
     """They do not say where their leaves end."""
     monkeypatch.setattr(
-        building.Participant, "of", lambda tree, leaves: building.Participant(tree, *building.columns_in(leaves))
+        building.CollectionChunk,
+        "of",
+        lambda tree, leaves: building.CollectionChunk(tree, *building.columns_in(leaves)),
     )
     cluster = Copies("plain", 3)
     expected = cluster.ask(f"{BOARD};ZRANGE a 0 -1")
