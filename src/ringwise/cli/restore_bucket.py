@@ -60,13 +60,7 @@ def restore_bucket(backup: Backup, source: str, target: str, mode: Mode, node: N
     if saved is None:
         named = ", ".join(each.name for each in backup.document.buckets if not each.is_numbered) or "no others"
         raise click.ClickException(f"backup {backup.name} has no bucket {source}; it has 0 to 15, and {named}")
-    document = document_at(node)
-    check_mode(mode, document)
-    if mode is Mode.MERGE:
-        result = _merge_bucket(backup, saved, target, node)
-    else:
-        can_merge = document.allows(Format.SAVED_VALUES)
-        result = copy_bucket(backup, saved, target, mode is Mode.REPLACE, node, can_merge=can_merge)
+    result = write_bucket(backup, saved, target, mode, node)
     if as_json:
         print_json({"backup": backup.name, **result.as_json()})
     else:
@@ -76,8 +70,18 @@ def restore_bucket(backup: Backup, source: str, target: str, mode: Mode, node: N
     return exit_code([result])
 
 
-def copy_bucket(
-    backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient, *, can_merge: bool = False
+def write_bucket(backup: Backup, saved: BucketRules, target: str, mode: Mode, node: NodeClient) -> Result:
+    """Writes or merges the keys of a saved bucket into the bucket `target`, as `mode` says. Raises ClickException."""
+    document = document_at(node)
+    check_mode(mode, document)
+    if mode is Mode.MERGE:
+        return _merge_bucket(backup, saved, target, node)
+    can_merge = document.allows(Format.SAVED_VALUES)
+    return _copy_bucket(backup, saved, target, mode is Mode.REPLACE, node, can_merge=can_merge)
+
+
+def _copy_bucket(
+    backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient, *, can_merge: bool
 ) -> Result:
     """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException.
 

@@ -13,10 +13,10 @@ from ringwise.admin.flushes import Flush
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.jobs import clients_of, document_at, failure_text, run_jobs
 from ringwise.cli.node_options import at_node
-from ringwise.cli.older_undo import undo_by_download
 from ringwise.cli.options import as_json
 from ringwise.cli.output import confirm, counted, print_json, print_result, print_table, size_text, warn
 from ringwise.cli.saved_buckets import Result, check_mode, exit_code, mode_of
+from ringwise.cli.undo_download import undo_by_download
 from ringwise.cli.undo_members import Members
 from ringwise.cli.undo_orders import undo_at_nodes
 from ringwise.core.cluster.bucket_rules import is_label
@@ -136,10 +136,11 @@ def _undo(
                 f"bucket {result.bucket}: {keys} of flush {flush.number} restored and compared{result.remarks()}"
             )
 
+    left = flush.buckets
     if document_at(node).allows(Format.SAVED_VALUES):
-        undo_at_nodes(flush, document, members, target, mode, partial, node, report)
-    else:
-        undo_by_download(flush, document, members, target, mode is Mode.REPLACE, partial, node, report)
+        left = undo_at_nodes(flush, document, members, target, mode, partial, node, report)
+    if left:
+        undo_by_download(flush._replace(buckets=left), document, members, target, mode, partial, node, report)
     if as_json:
         missing = [member.name for member in members.failures]
         print_json({"flush": flush.number, "buckets": [each.as_json() for each in results], "missing": missing})

@@ -37,7 +37,7 @@ from ringwise.core.cluster.document import BucketRules, Document, Member
 from ringwise.core.cluster.ring import slots_of_bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.undo.order import SLOTS_AT_ONCE_MAX, Mode, Order, Progress, Tally, share_out
+from ringwise.core.undo.order import LOW_ON_SPACE, SLOTS_AT_ONCE_MAX, Mode, Order, Progress, Tally, share_out
 
 BYTES_AT_ONCE = (
     64 * 1024 * 1024
@@ -55,9 +55,10 @@ def undo_at_nodes(
     partial: bool,
     node: NodeClient,
     report: Callable[[Result], None],
-) -> None:
+) -> list[KeptBucket]:
     """Has the members write the buckets of a flush back, and reports each. `document` is the topology from before the flush.
 
+    Returns the buckets that are left because a member's disk lacks room for both the flush and the restored keys.
     Raises ClickException, CallError and TransferError.
     """
     number = str(flush.number)
@@ -70,15 +71,18 @@ def undo_at_nodes(
         if text := members.check(flush, document, partial):
             warn(text)
         left_out = 0
-        for bucket in flush.buckets:
+        for at, bucket in enumerate(flush.buckets):
             undo = _BucketUndo(flush, bucket, document, members, mode, partial)
             label = target or bucket.label
             if bucket.prefix in stored or bucket.is_worth_undoing:
                 with target_bucket(node, f"flush-{number}", undo.rules, label):
                     tally = undo.run(label, node)
+                if tally is None:
+                    return flush.buckets[at:]
                 report(Result.of(label, tally, mode, node))
                 left_out += tally.left_out
         ending = "STOP" if left_out else "FINISH"
+        return []
     finally:
         # A member that does not hear this stops by itself, and keeps the flush for longer.
         ask_all(members.clients, members.failures.copy(), "RW.UNDO", ending, number)
@@ -100,8 +104,11 @@ class _BucketUndo:
         self._slots = slots_of_bucket(self.rules.number)
         self._left = set(self._slots)
 
-    def run(self, label: str, node: NodeClient) -> Tally:
-        """Has the keys written into the bucket with this label, and returns what has become of them. Raises ClickException."""
+    def run(self, label: str, node: NodeClient) -> Tally | None:
+        """Has the keys written into the bucket with this label, and returns what has become of them. Raises ClickException.
+
+        Returns None, after a warning, if a member has stopped because its disk is nearly low on space.
+        """
         present = document_at(node)
         if (target := find(present, label)) is None:
             raise click.ClickException(f"bucket {label} was dropped meanwhile. {UNFINISHED}: run the command again")
@@ -114,6 +121,11 @@ class _BucketUndo:
                 for member, progress in reports.items():
                     tally.add(progress.tally)
                     self._left.difference_update(orders[member].slots[: progress.slots])
+                if low := {member: each.error for member, each in reports.items() if each.error == LOW_ON_SPACE}:
+                    warn(
+                        f"{failure_text(low)}. The undo goes on from a download, so that the flush can be erased there"
+                    )
+                    return None
                 self._judge(reports, keepers)
         return tally
 

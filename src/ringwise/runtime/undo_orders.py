@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from ringwise.core.errors import Busy, Refused
 from ringwise.core.node import Node
-from ringwise.core.undo.order import Order, Progress
+from ringwise.core.undo.order import LOW_ON_SPACE, Order, Progress
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.storage.backups.old_copies import MergedCopies
 
@@ -75,5 +75,5 @@ class UndoOrders:
         if time.monotonic() > self._wanted_until_s:
             return "it has stopped, because the command has ended or was silent"
         if self._flushed.is_short_of_room(flush):
-            return "its disk is nearly low on space, so free some or enlarge the disk"
+            return LOW_ON_SPACE
         return ""

@@ -173,7 +173,7 @@ def test_the_download_for_older_members_never_destroys_the_last_copy(cluster, tm
         patch.setattr("shutil.disk_usage", lambda _: usage)
         assert "set TMPDIR" in failed_undo() and not [*downloads.iterdir()]
 
-    monkeypatch.setattr("ringwise.cli.older_undo.copy_bucket", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr("ringwise.cli.undo_download.write_bucket", Mock(side_effect=KeyboardInterrupt))
     [command] = re.findall(r"^ +ringwise (restore .*)$", failed_undo(), re.MULTILINE)
     undo(cluster, "--erase", "--yes")
     cluster.command(*shlex.split(command))

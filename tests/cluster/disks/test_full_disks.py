@@ -338,6 +338,22 @@ def test_flushed_data_give_way_before_any_write_is_refused(site: Site) -> None:
 
 
 @long
+@pytest.mark.parametrize("options", [(), ("--merge",)], ids=["plain", "merge"])
+def test_an_undo_finishes_on_a_disk_without_room_for_both_the_flush_and_its_keys(site: Site, options) -> None:
+    site.add(site.disk(400))
+    site.create("lsm")
+    site.value_bytes = 100_000
+    while len(site.kept) < 1_700:
+        assert site.write_batch()
+    site.compact()
+    site.ask("FLUSHDB")
+    done = site.ringwise("undo", "--yes", *options)
+    assert done.returncode == 0 and "goes on from a download" in done.stderr, done
+    assert f"{len(site.kept):,} keys" in done.stdout
+    site.check()
+
+
+@long
 def test_short_values_of_a_btree_make_room_although_they_free_no_page(site: Site) -> None:
     site.value_bytes = 600
     site.start("btree", count=1)

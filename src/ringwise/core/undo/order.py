@@ -18,6 +18,7 @@ SLOTS_AT_ONCE_MAX = 512
 LISTED_MAX = 100  # A tally names so many keys that differ, and so many that are left out.
 
 Slot: TypeAlias = Annotated[int, Meta(ge=0, lt=ALL_SLOTS)]
+LOW_ON_SPACE = "its disk is nearly low on space"  # The command recognizes this error of an order by its text.
 
 
 class Mode(IntEnum):
@@ -91,9 +92,8 @@ class Progress(Struct):
     tally: Tally = field(default_factory=Tally)
     has_ended: bool = False
     error: str = ""  # This is why it has ended early.
-    failed_keeper: NodeId = (
-        b""  # The error is that of this member's snapshot, so an order without that member can go on.
-    )
+    # The error is that of this member's snapshot, so an order without that member can go on.
+    failed_keeper: NodeId = b""
 
 
 def share_out(

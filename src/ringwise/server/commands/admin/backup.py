@@ -161,7 +161,7 @@ def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
         case b"STOP" | b"FINISH" as step, [flush]:
             _jobs(call).undo.end(integer_of(flush, least=1), is_finished=step == b"FINISH")
             return DONE
-        case b"STAGE", [name, flush]:  # T6: the command of 0.8.0 downloads the snapshot, as cli/older_undo.py does.
+        case b"STAGE", [name, flush]:  # The command downloads the snapshot (cli/undo_download.py).
             return _jobs(call).stage_flush(_name(name), integer_of(flush, least=1)).id
         case b"ERASE", []:
             return _jobs(call).erase_flushes().id

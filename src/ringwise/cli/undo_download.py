@@ -1,8 +1,9 @@
-"""Undoes a flush while some members still run release 0.8.0, which cannot do that among themselves (T6).
+"""Undoes a flush through the command's own machine, if the members cannot do that among themselves (S13).
 
     the snapshots of the flush, fetched as those of a backup ─▶ restore_bucket.py, for each bucket
 
-The next release can delete this file. The nodes' `RW.UNDO STAGE name flush` then serves only the command of 0.8.0.
+That is so while a member still runs release 0.8.0 (T6), and if a member's disk lacks room for both the flush and the restored
+keys.
 """
 
 from __future__ import annotations
@@ -22,12 +23,14 @@ import msgspec
 from ringwise.admin.download import Download
 from ringwise.admin.flushes import Flush, KeptBucket
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.jobs import failure_text, run_jobs, share_progress
+from ringwise.cli.jobs import ask_all, document_at, failure_text, run_jobs, share_progress
 from ringwise.cli.output import size_text, warn
-from ringwise.cli.restore_bucket import copy_bucket
+from ringwise.cli.restore_bucket import write_bucket
 from ringwise.cli.saved_buckets import Result
 from ringwise.cli.undo_members import Members
 from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.formats import Format
+from ringwise.core.undo.order import Mode
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshot_name, write_manifest
 from ringwise.storage.backups.reader import EVERY_SLOT
@@ -42,7 +45,7 @@ def undo_by_download(
     document: Document,
     members: Members,
     target: str | None,
-    replace: bool,
+    mode: Mode,
     partial: bool,
     node: NodeClient,
     report: Callable[[Result], None],
@@ -65,15 +68,18 @@ def undo_by_download(
         unfinished = [each for each in flush.buckets if each.prefix in stored or each.is_worth_undoing]
         if text := members.check(flush, document, partial):
             warn(text)
+        if document_at(node).allows(Format.SAVED_VALUES):  # The members may now erase the flush to make room.
+            ask_all(members.clients, members.failures.copy(), "RW.UNDO", "FINISH", str(flush.number))
         for bucket in unfinished.copy():
-            result = copy_bucket(backup, bucket.rules_in(document), target or bucket.label, replace, node)
+            result = write_bucket(backup, bucket.rules_in(document), target or bucket.label, mode, node)
             report(result)
             if not result.left_out.count:
                 unfinished.remove(bucket)
     finally:
         if unfinished:
             options = ["--as", target] if target else []
-            options += ["--replace"] * replace + ["--partial"] * bool(backup.missing)
+            options += {Mode.REPLACE: ["--replace"], Mode.MERGE: ["--merge"]}.get(mode, [])
+            options += ["--partial"] * bool(backup.missing)
             _print_how_to_finish(directory, unfinished, [*options, "--host", node.host, "--port", str(node.port)])
         else:
             shutil.rmtree(directory)
