@@ -44,7 +44,10 @@ class Failure(Exception):
 
 
 class Interrupted(BaseException):
-    """Ends a whole step. It is no `Failure`, which would be the reply of one command, after which a script or a MULTI goes on."""
+    """Aborts a whole update, script or MULTI.
+
+    It is no `Failure`, because a `Failure` would become the reply of one command, and the script or MULTI would go on.
+    """
 
 
 class Refused(Failure):
@@ -102,7 +105,11 @@ class NoMajority(QuorumNotReached):
 
 
 class ConditionNotChecked(QuorumNotReached):
-    """A fallback node has counted in the read of a condition, so the owners that were read may have missed a lock (R2)."""
+    """The read for a conditional write reached its quorum only with a fallback node, which stands in for an owner that is
+    down.
+
+    So the read may have missed an earlier write, such as that of a lock (R2).
+    """
 
     def __init__(self) -> None:
         super().__init__(needed=2, acknowledged=1)
@@ -151,14 +158,13 @@ class UnknownOutcome(Failure):
 
 
 class Overtaken(UnknownOutcome):
-    """Another update may have run on the same state, so the reply of this one must reach no client (R11)."""
+    """Another update may have run on the same state of the key, so no client may get the result of this update (R11)."""
 
 
 def as_unknown(error: Failure) -> Failure:
-    """Returns an UnknownOutcome in the place of the error of a write's second attempt, because the first may have been
-    applied.
+    """Converts the error of a write's second attempt to an UnknownOutcome, because the first attempt may have been applied.
 
-    An error that already says so is returned as it is.
+    An error that already has the code of UnknownOutcome is returned unchanged.
     """
     if error.code == UnknownOutcome.code:
         return error
@@ -166,7 +172,7 @@ def as_unknown(error: Failure) -> Failure:
 
 
 class Busy(Refused):
-    """The node cannot take a step of a backup, a restore or a compaction yet."""
+    """The node cannot yet do the requested part of a backup, a restore or a compaction."""
 
     code = "TRYAGAIN"
 
@@ -193,7 +199,7 @@ class Overloaded(Refused):
 
 
 class AwaitsCompaction(Overloaded):
-    """The disk is full, and rewritten values have used up their part of its reserve (S12)."""
+    """The disk is full, and overwrites have used up their share of the reserved disk space (S12)."""
 
     def __init__(self) -> None:
         Refused.__init__(
@@ -255,7 +261,10 @@ class OlderMembers(Refused):
 
 
 class OverLimit(Refused):
-    """A limit that Redis lacks. No program expects it amid a script or a transaction, so it refuses the whole step (R12)."""
+    """An operation exceeds a limit that Redis lacks.
+
+    No program expects such an error amid a script or a transaction, so the whole script or transaction is refused (R12).
+    """
 
 
 class KeyTooLong(OverLimit):
@@ -430,7 +439,7 @@ class Flushed(Refused):
 
 
 class StampTooFar(Refused):
-    """A stamp is too far in the future. Such a write would hide all later ones until that time (V1, V7)."""
+    """A write's timestamp is too far in the future. The write would hide all later writes until that time (V1, V7)."""
 
     code = "CLOCKSKEW"
 
@@ -444,7 +453,7 @@ class StampTooFar(Refused):
 
 
 class ClockSkewed(Refused):
-    """A majority of the members disagrees with this node's clock (V7), and would refuse its stamps."""
+    """A majority of the members disagrees with this node's clock (V7), and would refuse the timestamps of its writes."""
 
     code = "CLOCKSKEW"
 
@@ -457,7 +466,7 @@ class ClockSkewed(Refused):
 
 
 class RecordDamaged(Failure):
-    """A record has a wrong checksum or form. The node gets it from other owners (S4)."""
+    """A record has a wrong checksum, or is malformed. The node fetches a good copy from other owners (S4)."""
 
     code = "DAMAGED"
 

@@ -21,15 +21,19 @@ def are_plain(records: Sequence[bytes]) -> bool:
 
 
 def are_simple(records: Sequence[bytes]) -> bool:
-    """Returns whether all records have the form plain or general (record.py), which means that none has members or pages.
+    """Returns whether all records are encoded in the format `PLAIN` or `GENERAL`.
 
-    Both forms have the same kind of checksum.
+    Such a record has no members of a collection, and its value is not split into pages. Both formats compute their checksum
+    in the same way.
     """
     return _PLAIN_OR_GENERAL.issuperset(map(_form, records))
 
 
 def have_own_checksums(plain: Sequence[bytes]) -> bool:
-    """Returns whether the checksum of each plain record matches its body."""
+    """Returns whether each record begins with the right checksum of its remaining bytes.
+
+    The records must be in the format `PLAIN` or `GENERAL`, because other formats may compute their checksums differently.
+    """
     return list(map(xxh3_64_digest, map(_body, plain))) == list(map(_checksum, plain))
 
 

@@ -104,7 +104,10 @@ STAND_IN = b"<a long value>"  # takes the place of a long value while its record
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One version of a key, with the dot of the write that made it. A delete makes a version, too: a tombstone."""
+    """Is one version of a key. A delete makes a version, too: a tombstone.
+
+    The version's id is its *dot*: the `actor` that has written it, and that actor's `counter` for the write.
+    """
 
     actor: Actor
     counter: Counter
@@ -121,7 +124,9 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True):
-    """The state of a key: its living versions, and the dots of all writes that it has seen."""
+    """Is the state of a key: the versions that no write has replaced, and the ids (*dots*) of all writes that the state has
+    seen.
+    """
 
     vector: list[Dot]  # the last counter of each actor, sorted
     cloud: list[Dot]  # dots beyond gaps, sorted (V3); empty for plain values
@@ -131,7 +136,7 @@ class Record(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Living(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Is a `Record` in which only the siblings are decoded. The vector and the cloud stay encoded."""
+    """Is a `Record` in which only the siblings are decoded. The ids of the seen writes, `vector` and `cloud`, stay encoded."""
 
     vector: msgspec.Raw
     cloud: msgspec.Raw
@@ -139,7 +144,11 @@ class _Living(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Delta(msgspec.Struct, array_like=True, frozen=True):
-    """The effects of some changes to a collection. All lists are sorted. A change is named by its dot."""
+    """Has the effects of some changes to a collection: the versions that they have added, and those that they have removed.
+
+    An owner merges a delta into its *state*, its copy of the collection. A *dot* is the unique id of a change, and of the
+    version that the change has written. All lists are sorted.
+    """
 
     names: list[bytes]  # the members or fields of the covered versions
     covered: list[Dot]  # versions that were replaced or removed, but for those of `overwritten`
@@ -148,8 +157,9 @@ class Delta(msgspec.Struct, array_like=True, frozen=True):
     repeated: list[Dot] = []  # siblings that are sent again, without the versions that they covered
 
     def changes(self) -> list[Dot]:
-        """Returns the dots of the changes that the delta carries completely. A state that merges the delta has all their
-        effects.
+        """Returns the dots of the changes whose effects are all in this delta.
+
+        That excludes the `repeated` versions, because they are sent without the list of the versions that they have replaced.
         """
         alive = [(each.actor, each.counter) for each in self.siblings]
         return [*self.overwritten, *([dot for dot in alive if dot not in self.repeated] if self.repeated else alive)]
@@ -162,8 +172,9 @@ class Delta(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Excerpt(msgspec.Struct, array_like=True, frozen=True):
-    """A state of a collection with only some of its members: all dots that the state has seen, and the versions of the
-    members `names`.
+    """Is a copy of a collection that has only the versions of the members `names`.
+
+    It still has the ids of all writes that the whole collection has seen.
     """
 
     names: list[bytes]
@@ -171,7 +182,7 @@ class Excerpt(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Rows(msgspec.Struct, array_like=True, frozen=True):
-    """The msgpack part of a rows record, with its versions still encoded."""
+    """Is the msgpack part of a collection's record (the format `ROWS`), with each version still encoded."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -182,9 +193,10 @@ class _Rows(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Indexed(bytes):
-    """Is a record that is kept in pages in memory. This is the base class of `IndexedCollection` and `LargeString`.
+    """Is a large record whose content is split into pages in memory. This is the base class of `IndexedCollection` and
+    `LargeString`.
 
-    The object's own bytes are only the beginning of the record. Disks and peers get `encoded()`.
+    As a `bytes` object, it has only the beginning of the record. `encoded()` returns the complete bytes for disks and peers.
     """
 
     encoded_size: int  # in bytes, about
@@ -198,9 +210,10 @@ class Indexed(bytes):
 
 
 class LargeRegister(Indexed):
-    """Is a register (the record of a linearizable key in release 0.4.0) whose state is a large collection.
+    """Is a *register* that contains a large collection.
 
-    The object's own bytes end before the state.
+    A register is the record in which release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots. As a
+    `bytes` object, this class has only the part before the collection.
     """
 
     collection: Indexed
@@ -213,8 +226,10 @@ class LargeRegister(Indexed):
 
 
 def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
-    """Returns a register that consists of `head`, which is the register's bytes up to its state, and a large collection as
-    the state.
+    """Returns a *register* that consists of the bytes `head`, followed by a large collection.
+
+    A register is the record in which release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots. `head` has
+    all bytes before that state.
     """
     record = LargeRegister(head)
     record.collection = collection
@@ -224,10 +239,11 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
 
 
 def with_indexed_state(register: bytes, state: Indexed) -> bytes:
-    """Returns a register (the Paxos record of release 0.4.0) with its state replaced by `state`, the indexed form of the same
+    """Returns a copy of `register` in which `state`, an indexed object in memory, replaces the encoded bytes of the same
     state.
 
-    A register that also keeps the key's earlier ordinary record is returned unchanged.
+    A *register* is the record in which release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots. It may
+    also keep the record from before the key became linearizable. Such a register is returned unchanged.
     """
     return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
@@ -265,16 +281,18 @@ def memory_size_of(record: bytes) -> int:
 
 
 def is_ordinary_state(record: bytes) -> bool:
-    """Returns whether the record has the form plain, general or rows.
+    """Returns whether the record is the whole state of a key in one of the usual formats: `PLAIN`, `GENERAL` or `ROWS`.
 
-    That excludes an empty record, a delta, an excerpt, a register and a paged string.
+    The result is False for b"" and for all other formats, such as those for a part of a collection, for a Paxos record of
+    release 0.4.0, or for a long string in pages.
     """
     return bool(record) and PLAIN <= record[FORM_AT] <= ROWS
 
 
 def is_simple(record: bytes) -> bool:
-    """Returns whether the record has the form plain or general. Such a record has no members and no pages, so it is quick to
-    examine.
+    """Returns whether the record is encoded in the format `PLAIN` or `GENERAL`.
+
+    Such a record is quick to examine, because it has no members of a collection, and its value is not split into pages.
     """
     return len(record) > FORM_AT and record[FORM_AT] < ROWS
 
@@ -293,10 +311,10 @@ order: Callable[[Sibling], tuple[bytes, int, int, int, int, str, bool, bytes]] =
 
 
 def sort_siblings(siblings: list[Sibling], may_pause: bool = False) -> None:
-    """Sorts a long list of siblings in place, by their dots.
+    """Sorts a long list of siblings in place, by their ids (actor, counter).
 
-    It sorts in pieces, so that no single call blocks other threads for long. With `may_pause`, the fiber may pause between
-    pieces.
+    It sorts in pieces, so that no single call blocks other threads for long. With `may_pause`, it may let other work of the
+    event loop run between two pieces.
     """
     parts: dict[tuple[bytes, int], list[Sibling]] = {}
     for each in paced(siblings) if may_pause else siblings:
@@ -318,9 +336,11 @@ def bytes_header(value: bytes) -> bytes:
 def with_long_value(record: bytes, value: bytes) -> bytes:
     """Returns the record with `value` in place of the placeholder STAND_IN, and with a new checksum.
 
-    STAND_IN must be the record's only value; in msgpack it has a header of two bytes. The long value is copied only once.
+    STAND_IN must be the record's only value. A caller encodes the record with that placeholder first, so that the long value
+    is copied only once.
     """
     head, _, tail = record[CHECKSUM_BYTES:].rpartition(STAND_IN)
+    # In msgpack, STAND_IN has a header of two bytes.
     parts = (head, value, tail) if record[FORM_AT] == PLAIN else (head[:-2], bytes_header(value), value, tail)
     checksum = xxh3_64()
     for part in parts:
@@ -342,10 +362,11 @@ _viewed_decoder = msgspec.msgpack.Decoder(_Viewed)
 
 
 def without_long_values(record: bytes) -> bytes:
-    """Returns the record with its long strings shortened or emptied, for callers that need only its dots, stamps and
-    expiries.
+    """Returns the record with its long values shortened or emptied, for callers that need only the ids, timestamps and
+    expiries of its versions.
 
-    The checksum of the result is no longer right.
+    The checksum of a shortened record is no longer right. A record in another format than `PLAIN` or `GENERAL` is returned
+    unchanged.
     """
     if record[FORM_AT] != GENERAL:
         return record[: LONG_BYTES // 2] if record[FORM_AT] == PLAIN else record
@@ -355,16 +376,19 @@ def without_long_values(record: bytes) -> bytes:
 
 
 def head_hash(vector: list[Dot], cloud: list[Dot], world: int, partial: int) -> int:
-    """Returns the hash of everything in a state except its siblings. It is one term of the checksum of a rows record."""
+    """Returns the hash of all attributes of a `Record` except its siblings.
+
+    The checksum of a collection's record is the XOR of this hash and the hashes of all siblings.
+    """
     return xxh3_64_intdigest(pack((vector, cloud, world, partial)))
 
 
 def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = (), may_pause: bool = False) -> bytes:
-    """Encodes a state as a rows record with the given checksum.
+    """Encodes the state of a collection as a record in the format `ROWS`, with the given checksum.
 
-    `missing` has the dots of changes that the state has seen, but whose effects it lacks. The checksum does not include them,
-    because two owners with the same versions may lack different changes. With `may_pause`, the fiber may pause while it
-    encodes a large state.
+    `missing` has the ids of the changes that the state knows of, but whose effects it lacks. The checksum does not cover
+    `missing`, because owners with the same versions must have the same checksum even if they lack different changes. With
+    `may_pause`, other work of the event loop may run while a large state is encoded.
     """
     siblings = state.siblings
     if len(siblings) <= PIECE:
@@ -388,7 +412,10 @@ def _array_head(count: int) -> bytes:
 
 
 def decode_rows(record: bytes) -> tuple[Record, list[Dot]]:
-    """Decodes a rows record without checking it. Returns its state, and the dots of the changes whose effects the state lacks."""
+    """Decodes a collection's record (the format `ROWS`) without checking it.
+
+    Returns the collection's state, and the ids of the changes that the state knows of, but whose effects it lacks.
+    """
     rows = _rows_decoder.decode(memoryview(record)[ROWS_BODY_AT:])
     siblings: list[Sibling] = []
     for at in range(0, len(rows.siblings), PIECE):
@@ -405,9 +432,9 @@ def _rows_checksum(state: Record, siblings: Iterable[Sibling], total: int = 0) -
 
 
 def rows_checksum_after(record: bytes, before: Record, after: Record, changed: Iterable[Sibling]) -> bytes:
-    """Returns the checksum of the state `after`, without hashing all its versions.
+    """Returns the checksum of a collection's new state `after`, without hashing all its versions.
 
-    `record` is the rows record of the state `before`. `changed` has the versions that only one of the two states has.
+    `record` is the encoding of the old state `before`. `changed` has the versions that only one of the two states has.
     """
     total = _unpack_checksum(record)[0] ^ head_hash(before.vector, before.cloud, before.world, before.partial)
     return _rows_checksum(after, changed, total)
@@ -437,9 +464,10 @@ def is_intact(record: bytes) -> bool:
 
 
 def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
-    """Returns the canonical bytes of a state, or b"" for the empty state.
+    """Encodes the state of a key as a record. Equal states give equal bytes, and the empty state gives b"".
 
-    A caller that already knows the checksum of a state with members passes it as `rows_checksum`, which saves hashing them.
+    A caller that already knows the checksum of a collection passes it as `rows_checksum`, so that the members need not be
+    hashed.
     """
     # hot path
     global _last
@@ -541,9 +569,10 @@ def unpack(record: bytes) -> Record:
 
 
 def head_of(record: bytes) -> bytes:
-    """Returns a paged string as an ordinary record with an empty value, for callers that do not need the value.
+    """Returns the record of a long string that is kept in pages (the format `PAGED`) as an ordinary record with an empty
+    value.
 
-    Any other record is returned unchanged.
+    This serves callers that do not need the value. Any other record is returned unchanged.
     """
     if not record or record[FORM_AT] != PAGED:
         return record
@@ -551,7 +580,10 @@ def head_of(record: bytes) -> bytes:
 
 
 def split_paged(record: bytes) -> tuple[bytes, memoryview]:
-    """Splits the complete bytes of a paged string into its head, which is a record with an empty value, and its value."""
+    """Splits the complete bytes of a long string's record (the format `PAGED`) into two parts.
+
+    The first part is an ordinary record of the string with an empty value. The second part is the value.
+    """
     head = head_of(record)
     return head, memoryview(record)[PAGED_HEAD_AT + len(head) :]
 
@@ -561,14 +593,18 @@ def paged_checksum(head: bytes, value_bytes: int, pages_hash: int) -> bytes:
 
 
 def with_value(head: Record, value: bytes) -> Record:
-    """Returns the whole state of a paged string, by putting `value` into the empty version of its head."""
+    """Returns the whole state of a long string from two parts that are stored separately.
+
+    `head` is the state with an empty value. The result has `value` in the place of that empty value.
+    """
     siblings = [each if each.content_type[:1] == "\0" else structs.replace(each, value=value) for each in head.siblings]
     return structs.replace(head, siblings=siblings)
 
 
 def _decode_head(head: bytes) -> Record:
-    """Decodes and checks the head of a paged string. Raises RecordDamaged unless the head has exactly one value, which is
-    empty.
+    """Decodes and checks `head`, the record of a long string whose value is stored separately.
+
+    Raises RecordDamaged unless that record has exactly one version beside its expiries, and this version is an empty string.
     """
     state = decode(head) if len(head) > FORM_AT and head[FORM_AT] in (PLAIN, GENERAL) else NOTHING
     values = [each for each in state.siblings if each.content_type != "\0e"]  # which is an expiry
@@ -578,8 +614,10 @@ def _decode_head(head: bytes) -> Record:
 
 
 def state_of(record: bytes) -> bytes:
-    """Returns the state of a key, as an ordinary record. That is the record itself, unless it is a register, in which release
-    0.4.0 has wrapped the state with Paxos ballots.
+    """Returns the record that has the state of a key. That is usually `record` itself.
+
+    Release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots (the format `REGISTER`). For such a record,
+    the result is the wrapped state.
     """
     if len(record) <= FORM_AT or record[FORM_AT] != REGISTER:
         return record
@@ -589,7 +627,10 @@ def state_of(record: bytes) -> bytes:
 
 
 def _plain_body(state: Record) -> bytes | None:
-    """Encodes a state with one value in the plain form, without a checksum. Returns None if the state does not fit that form."""
+    """Encodes a state with one value in the compact format `PLAIN`, without a checksum.
+
+    Returns None if that format cannot express the state, for example because the value has an expiry.
+    """
     vector = state.vector
     one = state.siblings[0]
     if state.cloud or state.world or state.partial or len(vector) > PLAIN_ACTORS_MAX:
@@ -618,7 +659,9 @@ def _unpack_plain(record: bytes) -> Record:
 
 
 def _check(state: Record) -> None:
-    """Raises RecordDamaged unless the context and the siblings are sorted, and the context covers the dot of every sibling."""
+    """Raises RecordDamaged unless the state's causal context is well-formed, its siblings are sorted, and the context
+    includes the id of every sibling.
+    """
     if not is_well_formed(state.vector, state.cloud):
         raise RecordDamaged("its context is out of order")
     if not _ascending([order(sibling) for sibling in state.siblings]):
@@ -630,7 +673,12 @@ def _check(state: Record) -> None:
 
 
 def is_well_formed(vector: list[Dot], cloud: list[Dot]) -> bool:
-    """Returns whether the vector and the cloud are sorted, no counter is 0, and the cloud has only dots beyond a gap."""
+    """Returns whether a causal context is in its canonical form.
+
+    `vector` is a version vector, which must be sorted and have no counter of 0. `cloud` has the ids (actor, counter) of
+    further writes, and must be sorted, too. Each of its counters must exceed the vector's counter of the same actor by at
+    least 2, or else it would belong in the vector.
+    """
     counters = dict(vector)
     return (
         _ascending([actor for actor, _ in vector])

@@ -34,7 +34,11 @@ _record_in = itemgetter(1)
 
 
 class RowBatch(Struct, array_like=True):
-    """Has rows of one or more buckets. A record that is only a checksum has to be read by its key."""
+    """Has *rows*, pairs of a storage key and a record, that a node sends in bulk. They belong to one or more buckets.
+
+    A large collection also has `pages` with its members, which may be spread over several batches. If only the checksum of a
+    record is sent, the receiver has to read that record by its key.
+    """
 
     keys: list[bytes] = []
     records: list[bytes] = []
@@ -58,18 +62,18 @@ def is_only_checksum(record: bytes) -> bool:
 
 
 class BatchMaker:
-    """Turns records into batches for sending. They come in *runs*: lists of (storage key, record), in ascending order of the
-    keys.
+    """Turns *rows*, pairs of a storage key and a record, into batches for sending.
 
-    It may wait for the disk, so a node uses it in a worker. The records may have any form that a store keeps in memory. A
-    large collection must come decoded, so that its stored pages can be read.
+    The rows come in *runs*: lists in ascending order of the keys. A large collection is sent as pages, each with some of its
+    members. The methods may wait for the disk, so a node calls them in a worker thread. A record may be any object that a
+    store keeps in memory. A large collection must come decoded, so that its stored pages can be read.
     """
 
     def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
         """Prepares to turn the runs into batches. Pass `large_bytes` if the receiver can read single records by their keys.
 
-        The receiver then gets only the checksum of a record above `large_bytes`, and of a collection that is unreadable or
-        cannot be sent as pages.
+        The receiver then gets only the checksum of a record that is larger than `large_bytes`. The same goes for any record
+        that would need work before it is sent, and for a collection with an unreadable page.
         """
         self.is_done = False
         self._pieces = _pieces_of(runs, large_bytes)
@@ -111,7 +115,7 @@ class BatchMaker:
 
 
 def _add_pages(batch: RowBatch, pages: Pages) -> int:
-    """Adds pages to the batch, and returns their size."""
+    """Adds some pages of a large collection to the batch, and returns the size of these pages in bytes."""
     if batch.pages and batch.pages[-1].key == pages.key:
         batch.pages[-1].contents += pages.contents
     else:
@@ -120,7 +124,9 @@ def _add_pages(batch: RowBatch, pages: Pages) -> int:
 
 
 def _slots_in(run: Run) -> Iterator[bytes]:
-    """Yields the two bytes of each slot that has rows in the run."""
+    """Yields the number of each hash slot that has keys in `run`, as two bytes. `run` is a sorted list of (storage key,
+    record).
+    """
     at = 0
     while at < len(run):
         slot = run[at][0][:2]
@@ -129,8 +135,10 @@ def _slots_in(run: Run) -> Iterator[bytes]:
 
 
 def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | Pages]:
-    """Yields lists of (storage key, record) in the form in which they are sent, and the pages of each large collection before
-    its row.
+    """Converts sorted lists of (storage key, record) for sending, and yields the converted lists.
+
+    The members of a large collection are yielded separately, as `Pages`, before the list with the collection's key. If
+    `large_bytes` is given, some records are replaced by their checksums, such as those above that size.
     """
     for run in runs:
         records = list(map(_record_in, run))
@@ -155,7 +163,11 @@ def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | P
 
 
 def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
-    """Returns a record without pages as bytes, or only its checksum if the receiver should read it by its key."""
+    """Returns the bytes to send for a record that is not sent page by page.
+
+    If `large_bytes` is None, these are the complete record. Otherwise a record that is large, incomplete or costly to encode
+    gives only its checksum, and the receiver reads that record by its key.
+    """
     if large_bytes is None:
         return encoded(record)
     needs_work = isinstance(record, Indexed) or may_be_large_collection(record)
@@ -165,10 +177,11 @@ def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
 
 
 def merged_runs(newer: Iterator[Run], older: Iterator[Run]) -> Iterator[Run]:
-    """Merges two streams of (storage key, record) into one. Each stream comes in lists, called runs, in ascending order of
-    the keys.
+    """Merges two sorted sequences of (storage key, record) into one. The inputs and the result come in pieces, which are
+    lists.
 
-    If both have a key, the record of `newer` counts. Empty runs are passed on, because they let the caller pause.
+    If both inputs have a key, the record of `newer` counts. Empty lists are passed on, so that the caller gets a chance to
+    pause.
     """
     sides = newer, older
     heads: list[Run] = [[], []]

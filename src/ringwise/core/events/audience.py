@@ -25,9 +25,11 @@ REVIEW_MS = 250.0
 
 
 class Audience(NodeProtocol):
-    """Switches key events on for the buckets that somebody may hear, and off for the others, by setting `has_events`.
+    """Switches key events (Redis's keyspace notifications) on for the buckets that may have a subscriber, and off for the
+    others.
 
-    It calls `changed` after each switch.
+    It sets `has_events` of each bucket, and calls `changed` after each switch. The *broker* is the part of the node that
+    handles publish and subscribe. This class can hold the broker, which then sends nothing.
     """
 
     def __init__(
@@ -62,8 +64,8 @@ class Audience(NodeProtocol):
     def _add_heard(self) -> None:
         """Switches key events on for each bucket that may now have a subscriber.
 
-        If a subscriber is known, the broker confirms no subscription until the writes that began without events have ended.
-        Otherwise the subscriber would miss their events.
+        Writes that began before the switch publish no events. So if a subscriber is known, the broker is held until those
+        writes have finished. Otherwise a subscriber could get its confirmation, and then miss a change.
         """
         silent = [each for each in self._buckets if not each.has_events or each in self.ending] if self._is_set else []
         if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
@@ -80,10 +82,11 @@ class Audience(NodeProtocol):
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
-        """Yields True for as long as writes that began before the call, or follow from those, are still under way.
+        """Yields True for as long as writes that began before the first iteration, or work that those writes cause, may be
+        under way.
 
-        It gives up after half a request timeout, because the broker sends nothing meanwhile, and peers would soon stop
-        waiting for this node.
+        It gives up after half a request timeout. The broker is held during the wait, and peers would soon stop waiting for
+        this node's answers.
         """
         since_ms = self._now.now_ms
         for _ in range(GENERATIONS):
@@ -101,10 +104,11 @@ class Audience(NodeProtocol):
         return SOON if is_held else inf
 
     def _review(self) -> float:
-        """Finds the buckets whose events nobody has heard for LINGER_MS, and switches their events off. Returns when to run
-        next.
+        """Switches key events off for the buckets that have had no possible subscriber for LINGER_MS plus a request timeout.
+        Returns when to run next.
 
-        It runs at most every REVIEW_MS, and not after each change of the subscriptions, because it examines every bucket.
+        A bucket keeps its events for longer while this node is forwarding operations on keys that it owns in that bucket. The
+        method examines every bucket, so it runs at most every REVIEW_MS, and not after each change of the subscriptions.
         """
         if not self._is_set:
             return inf

@@ -45,7 +45,10 @@ Publish: TypeAlias = Callable[[Bucket, Expiry, bool], None]  # the flag says whe
 
 
 def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
-    """Returns the bucket of a row key, or None if that bucket was flushed or dropped since."""
+    """Returns the bucket to which a stored key belongs. `row_key` is the key with its bucket's prefix.
+
+    Returns None if the bucket was flushed or dropped after that prefix was made.
+    """
     buckets = shared.buckets
     return (
         buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES])) if row_key[:BUCKET_BYTES] in buckets.live else None
@@ -53,12 +56,13 @@ def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
 
 
 class ExpiryEvents(NodeProtocol):
-    """Decides whether and when this node publishes the expiries that it finds. It exists only while expiry events are on.
+    """Decides whether and when this node publishes events for the expired keys and fields that it finds.
 
-    Every owner finds an expiry, and the first live owner publishes it. The other owners *keep* it for a while. If the first
-    owner has been away, they confirm the expiry by a quorum read, and publish it, too.
+    The object exists only while expiry events are on. Every owner of a key finds its expiry, and the first live owner
+    publishes it. The other owners *keep* the expiry, which means that they remember it for a while. If the first owner has
+    lately been down, they confirm the expiry by a quorum read, and publish it, too.
 
-    `restarted_ms` is the wall time of this node's start if these events were already on then, and otherwise 0. The `timer`
+    `restarted_ms` is the wall time of this node's start if expiry events were already on then, and otherwise 0. The `timer`
     calls `go_on`.
     """
 
@@ -90,7 +94,7 @@ class ExpiryEvents(NodeProtocol):
             self.known.begin(restarted_ms - KEPT_MS)
 
     def go_on(self) -> float:
-        """Notes which members are down, and starts the reads that confirm the kept expiries which are due. Returns when to
+        """Records which nodes are down, and starts a confirming read for each kept expiry that now needs one. Returns when to
         run next.
         """
         were_down = self._down
@@ -119,10 +123,13 @@ class ExpiryEvents(NodeProtocol):
         self.known.forget(done_ms, self._now.wall_ms)
 
     def note(self, expiry: Expiry) -> None:
-        """Handles the expiry of this node's copy of a key, or of its fields. An expiry that was handled before is ignored.
+        """Publishes or keeps the expiry of a key, or of its fields, that this node has found in its own copy.
 
-        The first live owner publishes it at once, unless that owner has lately been away, or a running step may still extend
-        the key's life. In all other cases the node keeps the expiry, to confirm and publish it later if needed.
+        If this node is the first live owner, it usually publishes at once. It keeps the expiry instead if it has lately been
+        down, or if a running update or script may still extend the key's life. Any other owner keeps the expiry, too.
+
+        The expiry is ignored if it was handled before, if its bucket had no events at that time, or if this node does not own
+        the key.
         """
         me = self._peers.me
         owners = self._topology.serving[slot_of_row(expiry.row_key)]
@@ -145,9 +152,11 @@ class ExpiryEvents(NodeProtocol):
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.row_key))
 
     def note_before_change(self, expiry: Expiry) -> None:
-        """Publishes an expiry at once, unless that was done before, because this node is about to replace the expired record.
+        """Publishes an expiry at once, because this node is about to replace the expired record. Afterwards no owner could
+        find or confirm the expiry.
 
-        Afterwards no owner could find or confirm the expiry.
+        Nothing is published if this node is already done with the expiry, or if the expiry lies well before this node's
+        start.
         """
         # Other owners have found an older one, unless this node has missed a change that put it off.
         is_recent = expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS
@@ -183,11 +192,11 @@ class ExpiryEvents(NodeProtocol):
             self._reading.pop(expiry, None)
 
     def _judge(self, expiry: Expiry, record: bytes | None) -> None:
-        """Publishes a kept expiry if the `record` that a quorum read has returned confirms it, or is empty because it was
-        collected or evicted.
+        """Publishes a kept expiry if `record`, the result of a quorum read, confirms it.
 
-        None means that the read has failed, and it is tried again later. If reads fail for KEPT_MS, the node trusts its own
-        copy, and publishes.
+        An empty record also confirms the expiry, because the key was then garbage-collected or evicted. None means that the
+        read has failed, and the read is repeated later. If reads fail for KEPT_MS, this node trusts its own copy, and
+        publishes the expiry.
         """
         if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.row_key)):
             return

@@ -47,7 +47,7 @@ class Dialect(NamedTuple):
 
 
 class RdbError(ValueError):
-    """The input is damaged, or cannot be converted. The message quotes nothing of it but numbers."""
+    """The RDB input is damaged, or a value cannot be converted. The message quotes only numbers from the input."""
 
 
 class UnknownCode(RdbError):
@@ -70,7 +70,8 @@ def require(condition: object, problem: str) -> None:
 def check_version(version: int) -> None:
     """Raises RdbError if the RDB version is older than that of Redis 2.6.
 
-    Any later version passes, because servers give each new encoding a new code.
+    Any later version passes. That is safe, because servers give each new encoding a new type code, and the reader refuses
+    unknown codes.
     """
     require(
         version >= REDIS_2_6, f"it has RDB version {version}, and Ringwise reads those from {REDIS_2_6} (Redis 2.6) on"
@@ -78,7 +79,11 @@ def check_version(version: int) -> None:
 
 
 class Reader:
-    """Reads the bytes of a file up to `end`. All methods raise RdbError. `pause` is called every few milliseconds."""
+    """Reads the numbers and strings of an RDB file, up to the offset `end`.
+
+    All methods raise RdbError if the input is damaged. The reader calls `pause` every few milliseconds, so that other work
+    can run.
+    """
 
     def __init__(
         self, file: IO[bytes], end: int, version: int, value_bytes_max: int, pause: Callable[[], None] = lambda: None
@@ -121,7 +126,8 @@ class Reader:
     def string(self) -> bytes:
         """Reads a string, and decompresses it if necessary.
 
-        A string that exceeds the limit is skipped. The result is then empty, and `skipped_bytes` has its length.
+        A string that is longer than `value_bytes_max` plus PACKING_BYTES is skipped. The result is then empty, and
+        `skipped_bytes` has the length of the skipped string.
         """
         first = self.byte()
         if first in _INTEGER_WIDTHS:
@@ -141,9 +147,10 @@ class Reader:
         return self._inflate(data, size) if first == _COMPRESSED else data
 
     def packed(self, unpack: Callable[[bytes], Iterable[bytes]]) -> Iterator[bytes]:
-        """Reads the next string, and yields the entries that `unpack` finds in it (packed.py).
+        """Reads a string that contains a listpack, a ziplist or an intset, and yields the entries that `unpack` decodes from
+        it.
 
-        It yields nothing if a string of the present value was skipped as too long.
+        Yields nothing if this string, or an earlier string of the same Redis value, was skipped because it was too long.
         """
         data = self.string()
         for entry in () if self.skipped_bytes else unpack(data):

@@ -31,7 +31,10 @@ _DELIVERIES, _CONSUMERS, _IDS = b"1", b"2", b"3"  # and in a group
 
 
 class Table(Protocol):
-    """Is a sorted scratch table for data that RDB has in another order than Ringwise's rows. It may be on disk."""
+    """Is a sorted scratch table, which may be on disk.
+
+    It serves to reorder the parts of a stream, because RDB and Ringwise store these parts in different orders.
+    """
 
     def update(self, page: Mapping[bytes, bytes], /) -> None: ...
 
@@ -45,10 +48,10 @@ class Table(Protocol):
 
 
 def read_stream(reader: Reader, revision: int, new_table: Callable[[], Table]) -> Iterator[bytes]:
-    """Reads a stream from RDB, and yields its rows: the entries, the head, and each group followed by its consumers and
-    pending entries.
+    """Reads a stream from RDB, and yields it as *rows*, the byte strings in which Ringwise stores the parts of a stream.
 
-    Raises RdbError if the input is damaged.
+    The entries come first. One row with the stream's last id and counts follows. Then comes each consumer group, with its
+    consumers and pending entries. Raises RdbError if the input is damaged.
     """
     length = 0
     first = LEAST_ID
@@ -121,9 +124,10 @@ def _integer_in(text: bytes) -> int:
 
 
 def _entries_up_to(id_: Id, first: Id, head: Head) -> int:
-    """Returns how many entries a group has read if it has delivered up to `id_`, or UNKNOWN.
+    """Returns how many entries a consumer group has read if it has delivered up to `id_`, or UNKNOWN.
 
-    Redis 6 did not store that count, and it can be deduced only at the two ends of the stream.
+    Redis 6 did not store that count. The count can be deduced only at the two ends of the stream. `first` is the id of the
+    first entry, and `head` has the last id and the number of added entries.
     """
     if id_ == head.last or not head.added:
         return head.added
@@ -131,9 +135,10 @@ def _entries_up_to(id_: Id, first: Id, head: Head) -> int:
 
 
 def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table) -> Iterator[bytes]:
-    """Reads the pending entries and the consumers of a group, and yields a row for each.
+    """Reads the pending entries and the consumers of a consumer group, and yields each in Ringwise's encoding.
 
-    RDB lists the pending entries first, so they wait in `unowned` until their consumer is read.
+    RDB lists the pending entries first, without their consumers. So each entry waits in the table `unowned` until its
+    consumer is read.
     """
     left = len(deliveries := reader.counted())
     for _ in deliveries:
@@ -154,10 +159,10 @@ def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table)
 
 
 def _read_owned(reader: Reader, consumer: bytes, unowned: Table) -> Generator[bytes, None, int]:
-    """Reads the ids of a consumer's pending entries, takes their rows out of `unowned`, and yields them with the consumer's
-    name.
+    """Reads the ids of a consumer's pending entries, and yields each of these entries with the consumer's name appended.
 
-    Returns the number of these rows.
+    It takes the encoded entries out of `unowned`, the table of pending entries whose consumer is not yet known. Returns how
+    many entries it has yielded.
     """
     for _ in (owned := reader.counted()):
         if not (row := unowned.get(id_ := reader.take(_ID_BYTES))):
@@ -182,9 +187,11 @@ def _skip_producers(reader: Reader) -> None:
 
 
 def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Table) -> Iterator[bytes]:
-    """Encodes the sorted rows of a stream in RDB, and returns the pieces of the result. `revision` is 1, 2 or 3.
+    """Encodes a stream in RDB, and returns the result in pieces.
 
-    Raises RdbError if two entries have the same id, and no greater id is free.
+    `values` are the parts of the stream as Ringwise stores them, in sorted order. `revision` is the version of Redis's stream
+    format: 1, 2 or 3. Redis allows each id only once, so an entry with a repeated id gets the next free id. Raises RdbError
+    if no such id is free.
     """
     writer = _StreamWriter(revision, pads, table)
     for value in values:
@@ -194,11 +201,11 @@ def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Tab
 
 
 class _StreamWriter:
-    """Converts the rows of a stream to RDB.
+    """Converts a stream from Ringwise's encoding to RDB.
 
-    It puts each encoded piece into the table, under a *place*: a name that sorts as RDB needs it. The count of a list of
-    items has their common prefix as its place. Redis allows each id only once, so a second entry with an id gets the next
-    free id.
+    It puts each encoded piece into a sorted scratch table. The name of a piece in that table is its *place*. Places sort in
+    the order that RDB needs. RDB has a count before each list of items, so the count's place is the common prefix of the
+    items' places. Redis allows each id only once, so a second entry with an id gets the next free id.
     """
 
     def __init__(self, revision: int, pads: bool, table: Table) -> None:
@@ -252,7 +259,10 @@ class _StreamWriter:
         self._table.update({prefix + name: piece})
 
     def _add_consumer(self, group: bytes, consumer: Consumer) -> bytes:
-        """Adds a consumer to a group, unless it was added before. Returns the table prefix under which its pending ids go."""
+        """Adds a consumer to the group with the place `group`, unless the consumer was added before.
+
+        Returns the common prefix of the places for the ids of the consumer's pending entries.
+        """
         name = rows.consumer_name(group, consumer.name)
         if (ids := group + _CONSUMERS + name + _IDS) not in self._counts:
             active = encode_time(consumer.active_ms) if self._revision >= 3 else b""
@@ -292,7 +302,11 @@ class _StreamWriter:
         self._node_bytes = 0
 
     def _add_heads(self) -> None:
-        """Puts the stream's length and ids into the table, and the name, last id and read count of each group."""
+        """Puts the header of the stream and the header of each consumer group into the table.
+
+        The stream's header has its length and its last id, among other numbers. A group's header has its name, its last
+        delivered id and, from revision 2 of the format on, its count of read entries.
+        """
         added = max(self._head.added, self._length)
         head = encode_number(self._length) + _encode_id(max(self._head.last, self._last))
         if self._revision >= 2:

@@ -54,8 +54,10 @@ class LargeString(Indexed):
 
 
 def create(head: bytes, pages: Pages, last: Revision | None = None) -> LargeString:
-    """Returns the record of a paged string, with its checksum. `head` is the record with an empty value, and `last` is its
-    newest revision.
+    """Returns the record of a long string whose value is kept in `pages`, and computes the record's checksum.
+
+    `head` is an ordinary record of the string with an empty value. `last` is the newest link in the string's history of
+    edits.
     """
     # hot path
     checksum = records.paged_checksum(head, pages.size, pages.hash)
@@ -73,7 +75,10 @@ def is_paged(record: bytes) -> bool:
 
 
 def as_large(record: bytes) -> LargeString | None:
-    """Returns a paged record as a `LargeString`, or None if the record has another form or is damaged."""
+    """Returns the record of a long string that is kept in pages (the format `PAGED`) as a `LargeString`.
+
+    Returns None if the record has another format, or is damaged.
+    """
     if type(record) is LargeString:
         return record
     if len(record) <= FORM_AT or record[FORM_AT] != PAGED:
@@ -84,10 +89,11 @@ def as_large(record: bytes) -> LargeString | None:
 
 
 def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], string_bytes: int) -> Revision | None:
-    """Appends changes to the chain of revisions that ends in `last`, and returns the newest revision.
+    """Appends changes to a string's history of edits, and returns the newest link of that history.
 
-    Each change is the checksum of the state before it, and its edits. If the chain has grown too large for a string of
-    `string_bytes`, old revisions are dropped first. The new revisions are always kept.
+    The history is a linked list with one `Revision` for each change, and `last` is its newest link so far. Each of `changes`
+    is a pair: the checksum of the string's record before the change, and the edits. If the history has grown too large for a
+    string of `string_bytes`, old links are dropped first. The new links are always kept.
     """
     size_max = min(max(REVISIONS_BYTES_MIN, string_bytes // REVISIONS_SHARE), REVISIONS_BYTES_MAX)
     if last is not None and last.size > 2 * size_max:
@@ -105,10 +111,10 @@ def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], 
 
 
 def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
-    """Splits a long or paged string into its head and the pages of its value, so that a change of its expiry need not send
-    the value.
+    """Splits the record of a long string into a record with an empty value, and the value in pages.
 
-    The head is the record with an empty value. Returns None for any other record.
+    A change of the expiry then has to send only the first part. Returns None unless the record has exactly one value, which
+    is long or is already kept in pages.
     """
     if (large := as_large(record)) is not None:
         return large.head, large.pages
@@ -121,9 +127,10 @@ def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
 
 
 def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
-    """Returns the record of a long string after a change that touched only its head, such as a new expiry.
+    """Returns the new record of a long string after a change that left the value alone, such as a new expiry.
 
-    `head` is the changed head, and `pages` is the unchanged value. After a deletion, the result is the head alone.
+    `record` is the old record, and `pages` is its value. `head` is the new record with an empty value. If the change was a
+    deletion, the result is `head` alone.
     """
     if any(each.tombstone for each in records.unpack(head).siblings):
         return head
@@ -134,10 +141,10 @@ def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
 def merge(
     a: bytes, b: bytes, join: Callable[[Record, Record], Record], generic: Callable[[bytes, bytes], bytes]
 ) -> bytes:
-    """Merges two records of which at least one is a paged string.
+    """Merges two records of a key, of which at least one is a long string that is kept in pages.
 
-    Usually one record has replaced the other, which `join` shows from their heads alone. Otherwise `generic` merges their
-    ordinary forms.
+    Usually one record supersedes the other. To find that out cheaply, `join` merges the two states without their values. If
+    neither supersedes the other, both are converted to records without pages, and `generic` merges those.
     """
     if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
         return a

@@ -39,8 +39,10 @@ def is_patch(record: bytes) -> bool:
 
 
 def since(base: bytes, record: LargeString) -> bytes | None:
-    """Returns the patch that leads from the state with the checksum `base` to `record`, or None if `record` no longer
-    remembers that state.
+    """Returns a *patch*, the encoded edits that turn an earlier state of a long string into `record`.
+
+    `base` is the checksum of that earlier state. Returns None if the history of edits in `record` does not contain that
+    state.
     """
     # hot path
     revisions: list[tuple[bytes, list[Edit]]] = []
@@ -56,19 +58,22 @@ def since(base: bytes, record: LargeString) -> bytes | None:
 
 
 def for_reader(record: LargeString, checksum: bytes, reader: Progress) -> bytes:
-    """Returns the answer to a reader whose copy of a long string has another checksum: a patch if possible, or else the whole
-    record.
+    """Returns the answer to a node that reads a long string, and whose own copy has the different checksum `checksum`.
 
-    A reader that has already seen all writes of the record gets a patch without edits.
+    The answer is a *patch*, the edits that turn that copy into `record`. If these edits are not known, the answer is the
+    whole record. `reader` says which writes the node has seen. If it has seen all writes of `record`, it gets a patch without
+    edits.
     """
     is_ahead = reader.includes(Progress.of(records.unpack(record.head)))
     return since(record[:CHECKSUM_BYTES] if is_ahead else checksum, record) or record
 
 
 def expanded(record: bytes, answer: bytes) -> bytes:
-    """Returns an owner's answer to a read as a whole state, by applying it to the reader's own `record` if it is a patch.
+    """Returns the whole record for which an owner's `answer` to a read stands.
 
-    If the owner was behind, the result is the reader's record. Raises RecordDamaged if the patch does not fit.
+    The answer may be a *patch*, a list of edits to a long string. A patch is applied to `record`, the reading node's own
+    copy. If that copy already has all writes of the owner, it is returned unchanged. Raises RecordDamaged if the patch does
+    not fit the copy.
     """
     if not is_patch(answer):
         return answer
@@ -79,9 +84,10 @@ def expanded(record: bytes, answer: bytes) -> bytes:
 
 
 def applied(record: bytes, patch: bytes) -> LargeString | None:
-    """Applies a patch to the record, and returns the new state, or None if the patch was not made from this record.
+    """Applies a *patch*, a list of edits to a long string, to the record, and returns the new record.
 
-    Raises RecordDamaged if the patch is malformed, or does not lead to its checksum.
+    Returns None if the patch was not made for this record. Raises RecordDamaged if the patch is malformed, or if the result
+    lacks the checksum that the patch announces.
     """
     # hot path
     content = _decode(patch)
@@ -100,10 +106,11 @@ def applied(record: bytes, patch: bytes) -> LargeString | None:
 
 
 def rebuilt(record: bytes, patch: bytes) -> bytes:
-    """Returns the state to which a patch leads, by trying its edits on each value of the record and on the empty string.
+    """Returns the record to which a *patch*, a list of edits to a long string, leads.
 
-    This works even if the record is no longer the patch's base, as long as it has that value. Returns b"" if no result has
-    the patch's checksum.
+    It tries the edits on each value in `record`, and on the empty string. So it works even if `record` has changed since the
+    patch was made, as long as the original value is still among its siblings. Returns b"" if no result has the checksum that
+    the patch announces.
     """
     content = _decode(patch)
     edits = [edit for _, edits in content.revisions for edit in edits]
@@ -116,10 +123,9 @@ def rebuilt(record: bytes, patch: bytes) -> bytes:
 
 
 def value_to_patch(record: bytes) -> bytes | None:
-    """Returns the newest value of a record that has no members and no pages, or None for any other record, or if it has no
-    value.
+    """Returns the value to which the first edit in place, such as a `SETRANGE`, applies: the newest value in the record.
 
-    When such a string is edited in place for the first time, the edits apply to this value.
+    Returns None if the record has no value, or has another format than `PLAIN` or `GENERAL`, as a collection does.
     """
     newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None
     return None if newest is None else newest.value
@@ -130,8 +136,9 @@ def head_in(patch: bytes) -> bytes:
 
 
 def is_in(record: bytes, patch: bytes) -> bool:
-    """Returns whether the record has already seen the write that the patch carries, and all earlier writes of the patched
-    state.
+    """Returns whether `record` has already seen all writes of the state to which `patch` leads.
+
+    A *patch* is a list of edits to a long string.
     """
     if not record:
         return False

@@ -27,10 +27,11 @@ COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE, STREAM_TYPE)
 
 
 def as_json(collection: Sibling, siblings: Sequence[Sibling], wall_ms: int) -> Sibling:
-    """Returns the version that stands for a collection, with the members in `siblings` as its JSON value, and a public media
-    type.
+    """Returns a copy of `collection` whose value is the collection's members in JSON, and whose content type is a public
+    media type.
 
-    A HyperLogLog keeps its value, and only gets its media type.
+    `collection` is a placeholder version that stands for the whole collection. The members come from `siblings`. A
+    HyperLogLog keeps its value, and only gets its media type.
     """
     if collection.content_type == hyperloglog.ESTIMATE:
         return structs.replace(collection, content_type=ESTIMATE_TYPE)

@@ -57,14 +57,18 @@ Combine: TypeAlias = Callable[[Sequence[Operand], Aggregate], Combination]
 
 
 def set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """Returns the set in a record as an operand, or None if the key has another type. An absent key gives an empty set."""
+    """Returns the set in a record as an operand for a union, an intersection or a difference.
+
+    An absent key gives an empty set. Returns None if the key has another type.
+    """
     members = versions.members(record, wall_ms)
     return None if members is None else Operand(members, None, size_of(record) if members else 0)
 
 
 def any_set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """Returns the set or sorted set in a record as an operand, or None if the key has another type. An absent key gives an
-    empty set.
+    """Returns the set or sorted set in a record as an operand for a union, an intersection or a difference.
+
+    An absent key gives an empty set. Returns None if the key has another type.
     """
     if (operand := set_in(record, wall_ms)) is not None:
         return operand
@@ -93,9 +97,11 @@ def union(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
 
 
 def intersection(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
-    """Returns the members that all operands have, with their weighted scores combined by `aggregate`.
+    """Returns the intersection of the operands, in which `aggregate` combines the weighted scores of each member.
 
-    As in Redis, infinity times the weight 0 is 0 in the smallest operand, and makes the whole sum 0 in the other operands.
+    The result lists each member of the smallest operand. The score is None if another operand lacks the member. An infinite
+    score with the weight 0 is treated as in Redis. In the smallest operand, it counts as 0. In any other operand, it resets
+    the sum so far to 0.
     """
     least, *others = sorted(operands, key=lambda each: (each.is_excerpt, len(each.members)))
 

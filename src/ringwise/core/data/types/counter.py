@@ -70,23 +70,32 @@ Number: TypeAlias = int | Decimal
 
 
 def is_value(sibling: Sibling) -> bool:
-    """Returns whether a version is a plain value or a tombstone, rather than a member, an increment or an expiry."""
+    """Returns whether a version is a string value or a key's tombstone, rather than a part of a collection, a HyperLogLog, an
+    increment or an expiry.
+    """
     return sibling.content_type[:1] != "\0"
 
 
 def session_actor(session: bytes) -> bytes:
-    """Returns the actor for the increments of a client's session. The client numbers these increments itself."""
+    """Returns the *actor*, the writer's id in version vectors, under which the increments of a client's session are stored.
+
+    A session is an actor of its own, because the client numbers these increments itself.
+    """
     return SESSION_PREFIX + blake2b(session, digest_size=ACTOR_BYTES - len(SESSION_PREFIX)).digest()
 
 
 def is_session(actor: bytes) -> bool:
-    """Returns whether an actor stands for a client's session rather than a node. No node id has the prefix of sessions."""
+    """Returns whether an *actor*, a writer's id in version vectors, stands for a client's session rather than a node.
+
+    The actors of sessions begin with SESSION_PREFIX, and no node id does.
+    """
     return actor.startswith(SESSION_PREFIX)
 
 
 def newest_of(siblings: Iterable[Sibling]) -> Sibling | None:
-    """Returns the newest plain value or tombstone among the siblings (V6), or None if there is none. A counter adds to this
-    base.
+    """Returns the newest string value or tombstone among the siblings (V6), or None if there is none.
+
+    If the key is a counter, its increments add to this version.
     """
     return _newest([each for each in siblings if is_value(each)])
 
@@ -96,9 +105,9 @@ def _newest(versions: Sequence[Sibling]) -> Sibling | None:
 
 
 def age_key(sibling: Sibling) -> tuple[object, ...]:
-    """Returns the key that sorts versions from oldest to newest: by stamp, then by dot.
+    """Returns the key that sorts versions from oldest to newest: by timestamp, then by their ids (actor, counter).
 
-    If one dot ever has two contents, the other attributes decide.
+    If two different versions ever have the same id, their other attributes decide.
     """
     return sibling.stamp, *order(sibling)
 
@@ -109,11 +118,11 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
 
 
 def without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
-    """Returns the siblings without the tombstones that stand for expired values, if a later `EXPIRE` or `PERSIST` has changed
-    their expiry.
+    """Returns the siblings without each tombstone of an expired value whose expiry a later `EXPIRE` or `PERSIST` has changed.
 
-    A node may replace an expired value by a tombstone with the same expiry, to save space (V12). The later command cannot
-    have seen that value. So it was meant for an older, concurrent value, which the tombstone must no longer hide.
+    To save space, a node may replace an expired value by a tombstone with the same expiry (V12). A later `EXPIRE` or
+    `PERSIST` cannot have seen that value. So the command was meant for an older, concurrent value, which the tombstone must
+    no longer hide.
     """
     return [
         each
@@ -134,7 +143,8 @@ def expiry_of(version: Sibling, siblings: Sequence[Sibling]) -> int:
 def collection_expiry(siblings: Sequence[Sibling], wall_ms: int) -> int:
     """Returns when a collection expires, in wall milliseconds, or 0 for never.
 
-    An expiry that has already passed gives 0, because it belongs to earlier members.
+    An expiry that has already passed gives 0. It has removed only the members from before that time, and later members form a
+    new collection without an expiry.
     """
     register = register_of(siblings)
     return register.expiry_ms if register is not None and not has_expired(register.expiry_ms, wall_ms) else 0
@@ -150,23 +160,29 @@ def found_nothing(version: Sibling) -> bool:
 
 
 def deleted_stamp(siblings: Iterable[Sibling]) -> int:
-    """Returns the stamp of the newest `DEL` tombstone, or 0 if there is none. Members with a smaller stamp count as deleted."""
+    """Returns the timestamp of the newest `DEL` tombstone, or 0 if there is none.
+
+    If the key is a collection, members with an earlier timestamp count as deleted.
+    """
     return max([each.stamp for each in siblings if each.tombstone and each.value], default=0)
 
 
 def cut_of_value(version: Sibling) -> int:
-    """Returns the *cut* that a plain value or tombstone sets for a hash under the same key: increments of fields that began
-    before this stamp no longer count.
+    """Returns the *cut* that a string value or a tombstone sets for a hash or sorted set under the same key.
 
-    The cut is the version's own stamp. The tombstone of a `DEL` that found the key absent keeps the earlier cut instead.
+    The cut is a timestamp. If a field's counter began before the cut, its increments no longer count. Usually the cut is the
+    timestamp of `version`. The tombstone of a `DEL` that found the key absent stores the previous cut, which is then the
+    result.
     """
     return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
 
 
 def base_tag(base: Sibling) -> bytes:
-    """Returns the tag with which increments name `base` as the value that they add to.
+    """Returns the *tag* for increments that add to the version `base`. A tag is the prefix of an increment's value, and says
+    to what the increment adds.
 
-    The tag has the dot of the base. The tombstone of a `DEL` that found nothing keeps the counter's earlier tag instead.
+    Usually the tag contains the id of `base`. The tombstone of a `DEL` that found the key absent stores the counter's
+    previous tag, which is then the result.
     """
     if base.tombstone and found_nothing(base):
         return base.value[_CUT_TAG_BYTES:]
@@ -174,32 +190,40 @@ def base_tag(base: Sibling) -> bytes:
 
 
 def cut_tag(cut: int) -> bytes:
-    """Returns the tag of increments that count from zero, because they have no base value. `cut` is the time at which the
-    previous value ended, or 0.
+    """Returns the *tag* for increments of a counter that began at zero. A tag is the prefix of an increment's value, and says
+    to what the increment adds.
+
+    `cut` is the time at which the previous value expired or was deleted, or 0.
     """
     return b"\0" + cut.to_bytes(8, "big")
 
 
 def cut_in(tagged: bytes) -> int | None:
-    """Returns the time from which a counter began at zero, its *cut*, from the tag with which the value of an increment
-    begins.
+    """Returns the time after which a counter began at zero, because its previous value had expired or was deleted.
 
-    Returns None if the tag instead names a base value to which the increment adds.
+    `tagged` begins like the value of an increment, with a prefix that says to what the increment adds. Returns None if that
+    prefix names a stored value instead of a time.
     """
     return int.from_bytes(tagged[1:_CUT_TAG_BYTES], "big") if tagged[:1] == b"\0" else None
 
 
 def amount_in(tagged: bytes) -> bytes:
-    """Returns the amount in the value of an increment, as text. It follows the tag that says to what the amount is added."""
+    """Returns the amount of an increment, still encoded.
+
+    `tagged` is the increment's value: a prefix that says to what the increment adds, followed by the amount.
+    """
     return tagged[_BASE_TAG_BYTES if tagged[0] else _CUT_TAG_BYTES :]
 
 
 def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
-    """Returns only the latest contribution of each actor. A contribution is a version with the sum of all that its actor has
-    added to a counter.
+    """Returns only the latest contribution of each actor.
 
-    The list may have several of one actor. A node that has missed a change still has the previous contribution (V3). And if a
-    client repeats an increment of its session, two nodes may write it at different times.
+    An *actor* is a node or a client's session that writes. A *contribution* is a version with the sum of all that one actor
+    has added to a counter.
+
+    The list may have several contributions of one actor, for two reasons. A node that has missed a change still has the
+    previous contribution (V3). And if a client repeats an increment of its session, two nodes may write that increment at
+    different times.
     """
     if len(contributions) < 2:
         return contributions
@@ -212,10 +236,10 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
 
 
 def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Returns the stamp of the key's latest deletion or expiry, as far as the siblings show it.
+    """Returns the timestamp of the key's latest deletion or expiry, as far as the siblings show it.
 
-    Increments of a counter that began at zero after this stamp count, even if their node had not seen that deletion or
-    expiry.
+    If a counter began at zero after this timestamp, its increments count. That holds even if the node that wrote them had not
+    seen the deletion or expiry.
     """
     base = newest_of(siblings)
     register = register_of(siblings)
@@ -231,6 +255,9 @@ def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
 class VisibleValue:
     """Is the string or counter that a key shows at `wall_ms`, without regard to collections. `GET` shows it, and `INCR` adds
     to it.
+
+    A counter consists of a *base*, which is the newest stored value if there is one, and of increments, which are separate
+    versions.
     """
 
     __slots__ = ("base", "contributions", "expiry_ms", "is_alone", "tag")
@@ -285,7 +312,7 @@ class VisibleValue:
     def version(self) -> Sibling | None:
         """Returns the value as one version, with its increments and its expiry applied, or None if the key is absent.
 
-        The version has the dot of the newest increment, or of the base if there is no increment.
+        The version has the id and the timestamp of the newest increment, or those of the base if there is no increment.
         """
         base = self.base
         newest = _newest(self.contributions) if self.contributions else None
@@ -337,7 +364,7 @@ def decimal_of(text: bytes) -> Decimal:
 
 
 def add(a: Number, b: Number) -> Number:
-    """Adds two numbers exactly, so that the order of a counter's contributions does not matter."""
+    """Adds two numbers exactly, so that the sum of a counter's increments does not depend on their order."""
     return a + b if isinstance(a, int) and isinstance(b, int) else _exact.add(Decimal(a), Decimal(b))
 
 
@@ -355,7 +382,7 @@ def total_of(value: bytes | None, amounts: Sequence[bytes]) -> Number:
 
 
 def amount_text(total: Number) -> bytes:
-    """Formats a number as a contribution stores it: in full, without an exponent."""
+    """Formats the sum of a counter's increments for storing: with all its digits, and without an exponent."""
     return b"%d" % total if isinstance(total, int) else f"{total:f}".encode()
 
 
@@ -379,8 +406,8 @@ class HasNumber(Protocol):
 def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumber] = NotANumber) -> Number:
     """Returns the counter's value plus `amount`, without changing the counter.
 
-    Raises `not_a_number` if the value is not a number of the needed kind, and NumberOverflow if the sum is out of range. The
-    caller must then write nothing.
+    Raises `not_a_number` if the value is no number, or if `amount` is an integer and the value is not. Raises NumberOverflow
+    if the sum is out of range. After either error, the caller must write nothing.
     """
     try:
         before = counter.number
@@ -398,9 +425,10 @@ def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumbe
 
 
 def with_contributions(version: Sibling, siblings: Sequence[Sibling]) -> tuple[Sibling, list[Sibling]]:
-    """Returns the version with its increments and its expiry applied, and the siblings that were folded into that result.
+    """Returns a copy of `version` with its increments and its expiry applied, and the siblings that store these increments
+    and expiries.
 
-    The caller writes the result under a new dot, in place of those siblings (V5).
+    The caller writes the copy as a new version, which replaces those siblings (V5).
     """
     tag = base_tag(version)
     contributions = [each for each in siblings if each.content_type == CONTRIBUTION and each.value.startswith(tag)]

@@ -109,11 +109,9 @@ def union(values: Sequence[bytes]) -> bytes:
 
 
 def _greatest(some: bytes, others: bytes) -> bytes:
-    """Returns the greater of each pair of registers, for two arrays with one byte for each register.
-
-    All pairs are compared at once, as the bytes of two long numbers. After the subtraction, the top bit of a byte is 1 if the
-    register of `some` is not less.
-    """
+    """Returns the element-wise maximum of two arrays of HyperLogLog registers, which have one byte for each register."""
+    # All pairs are compared at once, as the bytes of two long numbers. After the subtraction, the top bit of a byte is 1
+    # if the register of `some` is not less.
     a = int.from_bytes(some, "big")
     b = int.from_bytes(others, "big")
     not_less = ((a | _TOP_BITS) - b) & _TOP_BITS
@@ -138,7 +136,10 @@ def count(value: bytes) -> int:
 
 
 def _sigma(x: float) -> float:
-    """Computes the function sigma of Ertl 2017, which corrects the estimate for the share `x` of registers that are 0."""
+    """Computes the function sigma of Ertl 2017, which corrects a HyperLogLog's estimate for the registers that are 0.
+
+    `x` is the share of these registers.
+    """
     if x == 1.0:
         return inf
     y = 1.0
@@ -153,8 +154,10 @@ def _sigma(x: float) -> float:
 
 
 def _tau(x: float) -> float:
-    """Computes the function tau of Ertl 2017, which corrects the estimate for saturated registers. `x` is the share of the
-    other registers.
+    """Computes the function tau of Ertl 2017, which corrects a HyperLogLog's estimate for the registers that have the
+    greatest possible value.
+
+    `x` is the share of all other registers.
     """
     if x in (0.0, 1.0):
         return 0.0
@@ -241,7 +244,7 @@ def _of_runs(runs: dict[int, int]) -> bytes:
 
 
 def _runs_of(value: bytes) -> dict[int, int]:
-    """Returns the registers of a sparse HyperLogLog that are not 0, as a map from index to run length."""
+    """Returns the non-zero registers of a sparse HyperLogLog, as a map from each register's index to its value."""
     return dict(_entries.iter_unpack(value[1:]))
 
 
@@ -253,9 +256,10 @@ def _spread(runs: dict[int, int]) -> bytes:
 
 
 def _packed(registers: bytes) -> bytes:
-    """Packs registers of one byte each into six bits each, as Redis does.
+    """Packs the registers of a HyperLogLog from one byte each into six bits each, in Redis's dense layout.
 
-    Redis has register 0 in the lowest bits of the first byte. Read from the end, that is the order of base64.
+    Redis has register 0 in the lowest bits of the first byte. Base64 packs six-bit values in the opposite order, so this
+    function decodes the reversed registers as base64, and reverses the result.
     """
     return a2b_base64(registers[::-1].translate(_FROM_RUN))[::-1]
 
@@ -271,15 +275,16 @@ def _registers_of(value: bytes) -> bytes:
 
 
 def unexpired(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
-    """Returns the HyperLogLog versions among the siblings that no expiry and no `DEL` has ended."""
+    """Returns the HyperLogLog versions among the siblings that have not expired by `wall_ms`, and that no `DEL` has deleted."""
     versions = [each for each in siblings if each.content_type == ESTIMATE]
     expired_below = max(expired_stamp(siblings, wall_ms), deleted_below(siblings)) if versions else 0
     return [each for each in versions if each.stamp >= expired_below]
 
 
 def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """Returns the union of the living HyperLogLog versions as one version, with the value that `GET` shows, or None if there
-    are none.
+    """Returns one version with the union of all HyperLogLogs among the siblings that are neither expired nor deleted.
+
+    Its value is the string that `GET` shows. Returns None if there is no such HyperLogLog.
     """
     versions = unexpired(siblings, wall_ms)
     if not versions:
@@ -291,10 +296,11 @@ def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
 
 
 def replaced_versions(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
-    """Returns the siblings that a new write of the HyperLogLog replaces.
+    """Returns the siblings that a new write of a HyperLogLog replaces.
 
-    These are all siblings except an expiry that has not passed, the tombstone of the last `DEL`, and member tombstones, which
-    other types still need.
+    These are all siblings, with three exceptions. An expiry stays if it has not passed. The tombstone of the last `DEL`
+    stays. The tombstones that removals from a collection have left stay, too, because a collection under the same key still
+    needs them.
     """
     deleted = deleted_below(siblings)
     return [

@@ -47,7 +47,9 @@ _NONE: Mapping[Position, Row] = {}
 class Elements:
     """Is an immutable view of the elements of a list, from left to right.
 
-    Each element is stored in an *entry*, which is a version that has the element's position and its bytes.
+    Each element is stored in an *entry*, which is a version with the element's bytes and its position. A *position* is a byte
+    string that serves as the element's sort key. Unlike an index, it never changes. A *row* has all concurrent entries of one
+    position. A *member tombstone* is a version that records only that elements were removed, and when.
     """
 
     __slots__ = ("_fields", "_has_concurrent", "_others", "_rows", "size")
@@ -62,10 +64,11 @@ class Elements:
         others: Sequence[Sibling],
         fields: Fields | None = None,
     ) -> None:
-        """Wraps the rows of a list. `has_concurrent` says that a position may have several versions.
+        """Wraps the rows of a list. `has_concurrent` says that a row may have several entries.
 
-        `others` are the key's versions that are no entries. Unless `fields` is given, they must be only empty member
-        tombstones, and expiries that have not passed.
+        `others` are the key's versions that are no entries. `fields` is a slower view of the same list, which handles
+        deletions and expiries of the key. Without `fields`, `others` may contain only member tombstones with an empty value,
+        and expiries that have not passed.
         """
         self._rows = rows
         self.size = rows.size
@@ -105,9 +108,10 @@ class Elements:
 
     @classmethod
     def _by_fields(cls, record: bytes, wall_ms: int) -> Self | None:
-        """Returns the list in a record by the general, slower way, which handles expiries, deletions and concurrent versions.
+        """Returns the list in a record, or None if the key has another type.
 
-        Returns None if the key has another type.
+        It reads the list like a hash whose field names are the positions. That is slower than the usual way of `of`, but it
+        handles expiries, deletions and concurrent versions.
         """
         if not versions.allows_type(cls.kind.entry, record, wall_ms):
             return None
@@ -129,8 +133,9 @@ class Elements:
         return self._rows.entries(0, self.size)
 
     def as_tree(self) -> ListRows:
-        """Returns the rows of the list as a tree. If the tree has to be built, it gets only the visible entry of each
-        position.
+        """Returns the rows of the list as `ListRows`, the tree in which large lists are kept.
+
+        If the list is not yet such a tree, a new tree is built with only the visible entry of each row.
         """
         if isinstance(self._rows, ListRows):
             return self._rows
@@ -162,9 +167,9 @@ class Elements:
         return self._rows.count_before(position)
 
     def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
-        """Yields the index and the entry of each occurrence of `element`, from index `start` up to `end`.
+        """Yields the index and the entry of each occurrence of `element`, from index `start` up to, but not including, `end`.
 
-        A search in C skips most other entries.
+        Most other entries cost no Python code, because a byte search in C skips them.
         """
         ending = _BEFORE_ELEMENT + element
         for each in self._rows.entries(start, end, backwards, ending):
@@ -172,11 +177,15 @@ class Elements:
                 yield self.index_of(position_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """Returns what a change of the list writes beside its new entries, and all versions that the change replaces.
+        """Returns the versions that a change of the list writes beside its new entries, and all versions that the change
+        replaces.
 
-        `adds` says whether the change adds entries, and `removed` has the entries that it removes. A change that only removes
-        writes a member tombstone, because the record's greatest stamp must not fall. If it empties the list, it also replaces
-        the expiry, so that a later list under this key begins without one.
+        The versions to write are pairs of content type and value. `adds` says whether the change adds entries, and `removed`
+        has the entries that it removes.
+
+        A change that only removes writes a member tombstone, because the newest timestamp in the key's record must never
+        decrease. If the change empties the list, it also replaces the expiry, so that a later list under this key begins
+        without one.
         """
         # hot path
         fields = self._fields
@@ -215,9 +224,10 @@ def span(start: int, stop: int, size: int) -> tuple[int, int]:
 
 
 def tag_of(writer: bytes, stamp: int) -> bytes:
-    """Returns the 8 bytes with which all list positions of one write end, so that concurrent pushes get different positions.
+    """Returns the 8 bytes that one write appends to the sort key of each list element that it adds.
 
-    Positions are compared as fractions, in which trailing zeros would make no difference. So the last byte is never 0.
+    These bytes give the elements of concurrent pushes different sort keys. The last byte is never 0, because sort keys are
+    compared as fractions, in which trailing zeros would make no difference.
     """
     return (xxh3_64_intdigest(writer + stamp.to_bytes(8, "big")) | 1).to_bytes(_TAG_BYTES, "big")
 
@@ -225,11 +235,12 @@ def tag_of(writer: bytes, stamp: int) -> bytes:
 def pushed(
     end: Sibling | None, left: bool, stamp: int, tag: bytes, elements: Iterable[bytes]
 ) -> list[tuple[str, bytes]]:
-    """Returns the content type and the value of a new entry for each element that is pushed at the left or the right end of a
-    list.
+    """Returns the content type and the value of a new version for each element that is pushed at the left or the right end of
+    a list.
 
-    `end` is the present entry at that end, or None if the list is empty. The new positions come from `stamp`, and lie beyond
-    that entry.
+    `end` is the version of the element that is now at that end, or None if the list is empty. Each new value contains a sort
+    key that lies beyond `end`. The sort key is made from the write's timestamp `stamp`, and ends with `tag`, which is unique
+    to the write.
     """
     # hot path
     sign = -1 if left else 1
@@ -244,9 +255,10 @@ def pushed(
 
 
 def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
-    """Returns a new position between two neighbouring entries.
+    """Returns the sort key for a list element that is inserted between the neighbours `lower` and `upper`.
 
-    The position is close to the newer entry, so that a long run of insertions keeps finding room.
+    The key ends with `tag`, which is unique to the write. The key is close to that of the newer neighbour, which leaves most
+    of the gap free for a series of insertions in one direction.
     """
     size = _PATH_BYTES
     low = position_of(lower)
@@ -259,8 +271,10 @@ def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
 
 
 def is_position(position: bytes, flags: int) -> bool:
-    """Returns whether a node can have made this position for an entry with these flags. A valid position leaves room on both
-    sides.
+    """Returns whether a node can have made `position` as the sort key of a list element.
+
+    `flags` is not 0 if the element was inserted, overwritten or copied. Only then may the key be longer than usual. A valid
+    key also leaves room for further keys on both sides.
     """
     is_far = abs(_path(position, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
     longer = len(position) - _PATH_BYTES - _TAG_BYTES

@@ -95,7 +95,9 @@ Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, 
 
 
 def pack_field(field: bytes, rest: bytes = b"") -> bytes:
-    """Returns the value of a version that belongs to a field: the length of the field's name, the name, and `rest`."""
+    """Encodes the value of a version that belongs to one field of a collection: the length of the name `field`, that name,
+    and `rest`.
+    """
     return _length.pack(len(field)) + field + rest
 
 
@@ -110,7 +112,8 @@ def amount_of(contribution: Sibling) -> Payload:
 
 
 def cut_of(contribution: Sibling) -> int | None:
-    """Returns the stamp from which the counter of a field began at zero, its *cut*, as this increment of the field has it.
+    """Returns the *cut* that is stored in an increment of a field: the timestamp after which the field's counter began at
+    zero.
 
     Returns None if the increment instead adds to a value that `HSET` or `ZADD` has written.
     """
@@ -146,15 +149,16 @@ def score_from(payload: Payload) -> float:
 
 
 def score_in(entry: Sibling) -> float:
-    """Returns the score in an entry of a sorted set."""
+    """Returns the score in a version that `ZADD` has written for a member of a sorted set."""
     score: float = _double.unpack_from(entry.value, -_SCORE_BYTES)[0]
     return score
 
 
 def score_in_row(versions: Sequence[Sibling]) -> float | None:
-    """Returns the score of a sorted set's member from its versions, or None if the member is removed.
+    """Returns the score of a sorted set's member, or None if the member is removed.
 
-    The versions must be sorted, and there must be at least one. No deletion or expiry of the whole key may affect them.
+    `versions` are all versions of that member. They must be sorted, and there must be at least one. The caller must know that
+    no deletion or expiry of the whole key affects them.
     """
     # hot path
     scores: list[float] = []
@@ -183,10 +187,10 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
 
 
 def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
-    """Returns the scores of a sorted set by member, if each member has exactly one entry, and nothing was deleted or has
-    expired.
+    """Returns the scores of a sorted set by member, in the common case that is quick to read.
 
-    Returns None for any other key, which needs the general way of `Fields`.
+    In that case, each member has exactly one version, which `ZADD` has written, and the siblings show no deletion or passed
+    expiry of the key. Returns None in any other case, and the caller then uses `Fields`.
     """
     # hot path
     role = SORTED.entry
@@ -216,7 +220,8 @@ class Field:
     def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int, wall_ms: int = 0) -> None:
         """Computes the field's state at `wall_ms` from its versions.
 
-        `cut` is the stamp of the whole key's last deletion or expiry. Counters that began before it do not count.
+        `cut` is the timestamp of the whole key's last deletion or expiry. If the field has no entry, increments count only if
+        they began from zero at or after that time.
         """
         # hot path
         self._kind = kind
@@ -256,11 +261,13 @@ class Field:
             self._apply(expiry, added, cut, wall_ms)
 
     def _apply(self, expiry: Sibling, added: list[Sibling], cut: int, wall_ms: int) -> None:
-        """Applies the field's newest expiry: notes its time, or ends the field if that time has passed. An expiry older than
-        the value is ignored.
+        """Applies `expiry`, the newest version that sets an expiry for this field. It is ignored if it is older than the
+        field's value.
 
-        The field also ends, whatever `wall_ms` says, if one of the increments `added` has begun a new counter after the time
-        of the expiry. Only such later increments then count.
+        If the time of the expiry is still to come, it is stored in `expiry_ms`. Otherwise the field loses its value.
+
+        `added` has all increments of the field. If one of them began from zero after the time of the expiry, its writer saw
+        the field as expired. The old value is then lost, whatever `wall_ms` says, and only such later increments count.
         """
         if self.base is not None:
             applies = age_key(expiry) > age_key(self.base)
@@ -286,7 +293,7 @@ class Field:
         return [each for each in self.versions if each.content_type == FIELD_EXPIRY]
 
     def of_actor(self, actor: bytes) -> list[Sibling]:
-        """Returns the increments of one actor that add to the field's present base value."""
+        """Returns the increments that add to the field's present value, and that the writer with the id `actor` has made."""
         return [each for each in self._contributions if each.actor == actor]
 
     @property
@@ -297,7 +304,8 @@ class Field:
     def was_added_to(self) -> bool:
         """Returns whether the field was ever incremented.
 
-        Some node may then still have an increment of the field, so a removal has to leave a version behind.
+        If so, some node may still have an increment that this node has not seen. A removal of the field must then leave a
+        marker, so that such an increment does not bring back the old total.
         """
         entry = self._kind.entry
         return any(
@@ -358,7 +366,7 @@ class FieldRows(Rows, Protocol):
     def kind(self) -> Kind | None: ...
     @property
     def removed(self) -> Sized:
-        """Returns the fields that were removed, but of which the collection still has versions."""
+        """Returns the fields that were removed, but for which the collection still stores versions."""
         ...
 
     @property
@@ -430,8 +438,9 @@ class Fields(Members):
             self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
 
     def _is_void(self, version: Sibling) -> bool:
-        """Returns whether the version is an increment that no longer counts, because its counter began before the key's last
-        deletion or expiry.
+        """Returns whether the version is an increment that no longer counts.
+
+        That is so if the increment belongs to a field that began from zero before the key's last deletion or expiry.
         """
         if version.content_type != self.kind.contribution:
             return False
@@ -440,10 +449,10 @@ class Fields(Members):
 
     @classmethod
     def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind
-        """Returns a view of the fields of a large collection, without reading the fields.
+        """Returns a view of the fields of the large collection `rows`, without reading the fields.
 
-        Returns None if a deletion or an expiry of the key may have ended some of their versions, or if the key also has
-        another type.
+        Returns None if a deletion or an expiry of the key may have invalidated some versions of the fields, or if the key
+        also has data of another type.
         """
         fields = super().of_rows(rows, wall_ms)
         if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
@@ -472,7 +481,7 @@ class Fields(Members):
         return len(versions) == 1 and versions[0].content_type == self.kind.entry
 
     def exists(self) -> bool:
-        """Returns whether the collection has any field. This reads no page."""
+        """Returns whether the collection has any existing field. This reads nothing from disk."""
         if (rows := self._rows) is None:
             return any(map(self._is_simple, self.by_name.values())) or any(True for _ in self)
         if 0 < rows.totals.last_expiry_ms <= self._wall_ms:
@@ -487,19 +496,21 @@ class Fields(Members):
         return len(rows.rows) - len(rows.removed) - (rows.totals.last_expiry_ms and rows.count_expired(self._wall_ms))
 
     def unexpired(self) -> tuple[ExpiryIndex, int] | None:
-        """Returns the expiry index of a large hash, and the rank in that index of the first field that has not expired.
+        """Returns a large hash's index of fields by expiry time, and the rank in that index of the first field that has not
+        expired.
 
-        Returns None if the hash is small, or has no expiry index.
+        Returns None if the hash is small, or has no such index.
         """
         rows = self._rows
         return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
 
     def few_names(self, wanted: float = inf) -> list[bytes] | None:
-        """Returns the names of all existing fields of a large collection, if listing them is cheaper than walking past the
-        absent fields.
+        """Returns the names of all existing fields of a large collection, if listing them is cheaper than a scan that skips
+        the absent fields.
 
-        Otherwise it returns None. `wanted` is the number of fields after which the caller's walk would stop. The names are in
-        the order of the rows. In a command, the call may pause (B6).
+        Otherwise it returns None, as it does if the list would take too much memory. `wanted` is the number of fields after
+        which the caller's scan would stop. The names are in the order in which the fields are stored. If a command makes the
+        call, other work may run meanwhile (B6).
         """
         rows = self._rows
         if rows is None or not (rows.totals.last_expiry_ms or rows.removed):
@@ -514,7 +525,7 @@ class Fields(Members):
         """Returns the name and the versions of each field that may exist. Absent fields are left out only if they are the
         majority.
 
-        The call may pause, but the iteration does not.
+        Other work of the event loop may run during the call, but not during the iteration over its result.
         """
         names = self.few_names()
         return self.by_name.items() if names is None else ((name, self.by_name[name]) for name in names)
@@ -526,10 +537,10 @@ class Fields(Members):
         return max([Field(self.kind, row, self.cut).expiry_ms for row in self.by_name.values() if row[1:]], default=0)
 
     def copied(self, name: bytes, versions: Sequence[Sibling]) -> Sequence[tuple[str, bytes]]:
-        """Returns the content type and the value of the new versions that copy one field to another key.
+        """Returns the versions that copy one field to another key, as pairs of content type and value.
 
-        These are one entry with the field's present value, followed by its expiry if it has one. An absent field gives no
-        versions.
+        `versions` are the field's present versions. The result has one entry with the field's value, followed by the field's
+        expiry if it has one. An absent field gives an empty result.
         """
         if self.kind is SORTED:
             score = self._score_in(name, versions)
@@ -568,7 +579,9 @@ class Fields(Members):
 
     @property
     def in_order(self) -> Sequence[ScoredMember] | None:
-        """Returns the members of a large sorted set in the order of their scores, or None if the set has no such index."""
+        """Returns the members of a large sorted set in the order of their scores. Returns None for a small set, which has no
+        index by score.
+        """
         return self._rows.in_order() if self._rows is not None else None
 
     def values(self) -> Mapping[bytes, bytes]:
@@ -641,8 +654,10 @@ class LazyMapping(Mapping[bytes, V]):
 
 
 def as_text(kind: Kind, version: Sibling) -> bytes:
-    """Formats a version as `ringwise explain` shows it: `field = value`, `field: amount`, the bare name of a field, or a
-    list's element.
+    """Formats a version of a collection as `ringwise explain` shows it.
+
+    A value that was set gives `field = value`. An increment gives `field: amount`. A removal or an expiry gives only the
+    field's name. A version of a list gives its element.
     """
     name, rest = unpack_field(version.value)
     if kind is LIST:
@@ -655,8 +670,11 @@ def as_text(kind: Kind, version: Sibling) -> bytes:
 
 
 def as_version(kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """Returns one version that stands for the whole collection, with its type, expiry and newest dot, or None if it has no
+    """Returns a placeholder version with an empty value that stands for a whole collection, or None if the collection has no
     fields.
+
+    The placeholder has the collection's type and expiry. It takes its id and timestamp from the newest version that
+    contributes to an existing field.
     """
     newest = Fields(kind, siblings, wall_ms).newest()
     if newest is None:

@@ -51,12 +51,17 @@ _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits 
 
 
 class Stream(Elements):
-    """Is an immutable view of a stream. Its sorted rows are its consumers, groups, pending entries and entries, and the
-    *head*, which has the last id and the counts.
+    """Is an immutable view of a stream.
 
-    So it has no rows only if the key is absent. A group's *cursor* says up to which id the group has delivered entries. The
-    stream's *epoch* changes whenever a merge may have added entries below the last id, which a cursor of an earlier epoch may
-    have missed. `consumers`, `pending` and `page` pause if they take long (B6).
+    A stream is stored as sorted *rows*, which are versions whose values begin with a name. There is one row for each
+    consumer, group, pending entry and entry. One more row, the *head*, has the last id and the counts. So even an empty
+    stream has a row.
+
+    A group's *cursor* says up to which id the group has delivered entries, and which writes the stream had seen by then. The
+    stream's *epoch* changes whenever a merge may have added entries below the last id. A cursor of an earlier epoch may have
+    missed those entries.
+
+    If `consumers` or `pending` takes long, it lets other work run (B6).
     """
 
     __slots__ = ("_record",)
@@ -90,8 +95,9 @@ class Stream(Elements):
     # -- entries
 
     def head_row(self) -> Sibling | None:
-        """Returns the row that has the stream's last id and counts, or None. A concurrent `DEL` or expiry may have removed
-        that row.
+        """Returns the row that has the stream's last id and counts.
+
+        Returns None if the key is absent, or if a concurrent `DEL` or expiry has removed that row.
         """
         return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
 
@@ -145,8 +151,8 @@ class Stream(Elements):
     def group_of(self, row: Sibling) -> Group:
         """Decodes the consumer group in a row.
 
-        If the row has concurrent versions, the group gets the cursors of all, so an entry counts as delivered if any version
-        has delivered it.
+        If the row has concurrent versions, the result has the cursors of all these versions. An entry then counts as
+        delivered if any cursor has passed it.
         """
         group = rows.group_in(row.value)
         if len(concurrent := self.versions_of(row)) == 1:
@@ -180,9 +186,10 @@ class Stream(Elements):
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def _pending_with(self, section: bytes, ids: list[Id]) -> Iterator[Sibling]:
-        """Yields the pending entry for each of the ascending `ids`. `section` is the prefix of their group's pending rows.
+        """Yields the row of the pending entry for each of `ids`, which must be ascending and pending in one group.
 
-        An id that directly follows the previous id needs no search of its own.
+        `section` is the common prefix of that group's rows of pending entries. A row that directly follows the previous
+        result needs no search of its own.
         """
         following: Iterator[Sibling] = iter(())
         for id_ in ids:
@@ -199,8 +206,8 @@ class Stream(Elements):
     def _counts_in(self, index: Tree, group: bytes) -> Iterator[tuple[bytes, int]]:
         """Yields the name of each consumer that has pending entries in the group, and the number of these entries.
 
-        It walks the index of pending entries rather than the consumers, because a partition can leave entries whose consumer
-        was deleted.
+        `index` has the pending entries, sorted by group and consumer. The method walks that index rather than the consumers'
+        rows, because a network partition can leave entries whose consumer was deleted.
         """
         start = rows.start_by_consumer(group)
         section = rows.section_of(rows.PENDING, group)
@@ -215,10 +222,10 @@ class Stream(Elements):
             at = following
 
     def _by_consumer(self) -> Tree | None:
-        """Returns the index of pending entries by consumer, or None if the stream has none, as when it is small.
+        """Returns the index of pending entries by consumer, or None if the stream has no such index. A small stream has none.
 
-        It also returns None if this view has filtered the record's rows, as after a concurrent `DEL`, because the index would
-        not match them.
+        It also returns None if this view hides some stored rows, as after a concurrent `DEL`, because the index would still
+        list the hidden rows.
         """
         indexed = as_indexed(self._record)
         for each in () if indexed is None else indexed.bodies or (indexed,):
@@ -229,8 +236,8 @@ class Stream(Elements):
     def epoch(self) -> bytes:
         """Returns the stream's present epoch, which changes whenever entries may have appeared below the last id.
 
-        It is the epoch in the head, hashed with the dots of any changes that the record still lacks. A later `XADD` may
-        arrive before an earlier one, whose entries then appear below the last id (V3).
+        That can also happen without concurrent writes, if an `XADD` reaches this node after a later one (V3). So the result
+        is the epoch in the head, hashed with the ids of any writes that this node knows of, but has not yet received.
         """
         epoch = self.head().epoch
         indexed = as_indexed(self._record)
@@ -240,8 +247,8 @@ class Stream(Elements):
     def _holds(self, cursor: Cursor) -> bool:
         """Returns whether the cursor is known to have passed all entries up to its id.
 
-        For that, the cursor must have the stream's present epoch. The record must also have seen all writes that the cursor
-        has seen, because the cursor may arrive here before a write that changes the epoch.
+        For that, the cursor must have the stream's present epoch. This copy of the stream must also have seen all writes that
+        the cursor lists, because a cursor may reach this node before a write that changes the epoch.
         """
         seen = versions.seen_dots(self._record)
         return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))
@@ -251,8 +258,9 @@ class Stream(Elements):
         return len(group.cursors) == 1 and self._holds(group.cursors[0])
 
     def undelivered(self, group: Group) -> Iterator[Sibling]:
-        """Returns an iterator over the entries that the group has not delivered, including those that a partition has added
-        below its last id.
+        """Returns an iterator over the entries that the group has not delivered.
+
+        These include entries that a merge has added below the group's last delivered id, as after a network partition.
         """
         start = max([each.id for each in group.cursors if self._holds(each)], default=LEAST_ID)
         found = self.after(start)
@@ -263,7 +271,11 @@ class Stream(Elements):
 
 
 def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
-    """Returns the entries that a cursor has not passed: those with an id above `last`, and those whose dots are not in `seen`."""
+    """Returns those of the stream's `entries` that a consumer group has not delivered.
+
+    The group has delivered up to the id `last`, but only the entries whose writes are in `seen`. So the result has the
+    entries above `last`, and the entries that arrived too late to be in `seen`.
+    """
     vector = seen.vector
     cloud = seen.cloud
     return (
@@ -274,9 +286,10 @@ def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[
 
 
 def page(entries: Iterator[Sibling], count: int) -> list[Sibling]:
-    """Returns the first `count` entries, or all if `count` is 0.
+    """Returns the first `count` of a stream's entries, or all if `count` is 0.
 
-    It adds further entries that have the same id as the last entry, because the next page begins behind that id.
+    Concurrent writes can give several entries the same id. The result includes all entries with its last id, even beyond
+    `count`, because the client's next read begins behind that id.
     """
     found = list(paced(islice(entries, count or None)))
     while count and found and (twin := next(entries, None)) and twin.value[ENTRY_ID] == found[-1].value[ENTRY_ID]:
@@ -304,7 +317,10 @@ def wanted_by(group: bytes) -> str:
 
 
 def is_for_all(wanted: str) -> bool:
-    """Returns whether `wanted` describes a blocked `XREAD`, so that one new entry serves all clients that wait for it."""
+    """Returns whether `wanted`, the text that says what a blocked command waits for, belongs to an `XREAD`.
+
+    An `XREAD` consumes nothing, so one new entry serves all clients that wait for it.
+    """
     return wanted.startswith(_AFTER)
 
 

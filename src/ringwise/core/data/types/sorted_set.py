@@ -66,7 +66,10 @@ def _double(text: bytes) -> float | None:
 
 
 def ranked(scores: Mapping[bytes, float]) -> Ranked:
-    """Returns the (score, member) pairs of a sorted set in ascending order. A large set returns its index, without loading it."""
+    """Returns the (score, member) pairs of a sorted set in ascending order.
+
+    For a large set, the result is the set's index by score, which loads members only when they are read.
+    """
     index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
     return index if index is not None else sorted(zip(scores.values(), scores, strict=True))
 
@@ -107,10 +110,10 @@ class Range(msgspec.Struct, frozen=True):
         return _slice(all_, *span, reverse=self.reverse)
 
     def counted(self, all_: Ranked) -> tuple[int, list[ScoredMember] | Iterator[ScoredMember]]:
-        """Returns the number of members that the range selects, and their (score, member) pairs: a list if they are few, or
-        else an iterator.
+        """Returns the number of members that the range selects, and their (score, member) pairs.
 
-        The call may pause (B6), but the iterator does not.
+        The pairs are a list or an iterator. Many pairs always come as an iterator. Other work of the event loop may run
+        during the call (B6), but not during the iteration.
         """
         # hot path
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
@@ -126,7 +129,8 @@ class Range(msgspec.Struct, frozen=True):
     def candidates(self, all_: Ranked) -> tuple[int, Iterator[tuple[bytes, float | None]]]:
         """Returns an upper bound for the number of selected members, and an iterator over (member, score) pairs.
 
-        As in a `Combination`, the score is None for a member that was examined, but is not selected.
+        The iterator may also yield members that it has examined but not selected, so that the caller can pause often enough.
+        Their score is None.
         """
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
         if span is None:
@@ -134,8 +138,10 @@ class Range(msgspec.Struct, frozen=True):
         return len(range(*span)), ((member, score) for score, member in members_between(all_, *span))
 
     def ranks_in(self, all_: Ranked) -> range:
-        """Returns a range of ranks that contains all selected members. If these need not be neighbours, it covers the whole
-        set.
+        """Returns a range of ranks that contains all selected members.
+
+        For a range by bytes in a set with different scores, the result covers the whole set, because the selected members
+        need not be neighbours.
         """
         return range(*((self._ranks(len(all_)) if self.by == RANK else self._span(all_)) or (0, len(all_))))
 
@@ -181,11 +187,10 @@ class Range(msgspec.Struct, frozen=True):
         return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
-        """Walks a set with different scores in order, and yields (member, score) for a range by bytes. The score is None if
-        the member is not selected.
+        """Yields (member, score) for each member that a range by bytes examines in a set whose members have different scores.
 
-        Redis promises nothing for such a set. Here the result is the members between the limits, in the order of their
-        scores.
+        The score is None if the member is not selected. Redis promises no particular result for such a set. Ringwise selects
+        the members between the limits, in the order of their scores.
         """
         lower = _bytes_limit(self.start)
         upper = _bytes_limit(self.stop)
@@ -215,8 +220,9 @@ def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list
 
 
 def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
-    """Returns (first rank, last rank + 1) of the members between two limits of a range by bytes. All members must have the
-    same score.
+    """Returns (first rank, last rank + 1) of the members of a sorted set that lie between two limits, as in `ZRANGEBYLEX`.
+
+    Each limit is a pair of a sign, such as `[`, and the bytes behind it. All members of the set must have the same score.
     """
     ends = {b"-": 0, b"+": len(all_)}
     score = all_[0][0] if all_ else 0.0
@@ -247,8 +253,9 @@ def _score_limit(text: bytes) -> tuple[float, bool]:
 
 
 def _bytes_limit(text: bytes) -> tuple[bytes, bytes]:
-    """Splits a limit of a range by bytes into its sign (`-`, `+`, `[` or `(`) and the bytes behind it. Raises BadRange if it
-    is malformed.
+    """Splits a limit of `ZRANGEBYLEX` into its sign (`-`, `+`, `[` or `(`) and the bytes behind the sign.
+
+    Raises BadRange if the limit is malformed.
     """
     sign = text[:1]
     limit = text[1:]

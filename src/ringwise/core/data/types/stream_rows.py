@@ -64,7 +64,9 @@ def text_of(id_: Id) -> bytes:
 
 
 def shifted(id_: Id, by: int) -> Id | None:
-    """Returns the id that is `by` steps after `id_`, or None if that is outside the range of ids."""
+    """Adds `by` to a stream id, taken as one 128-bit number. Returns the new id, or None if the sum is outside the range of
+    ids.
+    """
     number = int.from_bytes(id_, "big") + by
     return number.to_bytes(16, "big") if 0 <= number < 1 << 128 else None
 
@@ -84,8 +86,10 @@ class Head(NamedTuple):
 
 
 class Cursor(msgspec.Struct, array_like=True, frozen=True):
-    """Says that a group has delivered the entries up to `id` whose dots are in `vector` or `cloud`: those that the record had
-    at that time.
+    """Says which entries of a stream a consumer group has delivered.
+
+    These are the entries up to `id` that the stream had at the time of delivery. `vector` and `cloud` are the stream's causal
+    context at that time.
     """
 
     id: Id
@@ -136,7 +140,7 @@ _consumers = msgpack.Decoder(Consumer)
 
 
 def entry_in(value: bytes) -> tuple[bytes, tuple[bytes, ...]]:
-    """Decodes the row of a stream entry. Returns the entry's id as text, and its fields and values in one flat tuple."""
+    """Decodes the stored bytes of a stream entry. Returns the entry's id as text, and its fields and values in one flat tuple."""
     return text_of(value[ENTRY_ID]), unpack_fields(value[PAYLOAD])
 
 
@@ -157,7 +161,9 @@ def group_name(group: bytes) -> bytes:
 
 
 def groups_of(values: Iterable[bytes]) -> list[bytes]:
-    """Returns the sorted row names of the consumer groups to which the given rows belong. Rows of entries and of the head are
+    """Returns the sorted names under which a stream stores the consumer groups that `values` belong to.
+
+    `values` are stored parts of the stream. Groups, consumers and pending entries belong to a group. All other parts are
     ignored.
     """
     return sorted({GROUPS + each[GROUP_HASH] + bytes(16) for each in values if each < ENTRIES})
@@ -168,7 +174,11 @@ def consumer_name(group: bytes, consumer: bytes) -> bytes:
 
 
 def key_by_consumer(pending: bytes) -> bytes:
-    """Returns the key of a pending entry's row in the index by consumer: the hashes of its group and its consumer, and its id."""
+    """Returns the key of a pending entry in a stream's index of pending entries by consumer.
+
+    `pending` has the stored bytes of the entry. The key consists of the hash of the group's name, the hash of the consumer's
+    name, and the entry's id.
+    """
     return pending[GROUP_HASH] + xxh3_128_digest(pending[CONSUMER_AT:]) + pending[PENDING_ID]
 
 
@@ -180,10 +190,10 @@ def start_by_consumer(group: bytes, consumer: bytes | None = None) -> bytes:
 
 
 def with_time(value: bytes, now_ms: int) -> bytes:
-    """Returns the row of a consumer with `now_ms` as the time when it was last seen, or the row of a pending entry with
-    `now_ms` as its delivery time.
+    """Returns the stored bytes of a stream's consumer or pending entry, with a time in them set to `now_ms`.
 
-    The consumer's time of last activity becomes unknown.
+    For a pending entry, that is the delivery time. For a consumer, it is the time when the consumer was last seen, and the
+    time of its last successful read becomes unknown.
     """
     if value.startswith(CONSUMERS):
         return value[: PAYLOAD.start] + msgpack.encode(Consumer(consumer_in(value).name, now_ms))
@@ -191,7 +201,10 @@ def with_time(value: bytes, now_ms: int) -> bytes:
 
 
 def is_valid(value: bytes) -> bool:
-    """Returns whether the bytes are a well-formed row of a stream, which a node could have written."""
+    """Returns whether the bytes are a well-formed stored part of a stream, which a node could have written.
+
+    A part is an entry, a consumer group, a consumer, a pending entry, or the stream's last id with its counts.
+    """
     if value[NAME.stop : PAYLOAD.start] != b"\0":
         return False
     try:
@@ -210,7 +223,9 @@ def is_valid(value: bytes) -> bool:
 
 
 def described(value: bytes) -> tuple[str, bytes]:
-    """Returns the kind of a stream's row and its content, as `ringwise explain` shows them."""
+    """Returns the kind of a stored part of a stream, such as "entry" or "group", and the part's content, as `ringwise
+    explain` shows them.
+    """
     if value.startswith(ENTRIES):
         return "entry", b" ".join((text_of(value[ENTRY_ID]), *unpack_fields(value[PAYLOAD])))
     if value.startswith(GROUPS):
