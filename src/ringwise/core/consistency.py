@@ -45,9 +45,10 @@ def needed(count: int, n: int) -> int:
 
 
 def _count_code(count: int, scope: int) -> int:
-    """Returns one byte that stands for an R or W together with its scope.
+    """Returns one byte that encodes a level's R or W (`count`) together with its `scope`, which says in which data centres
+    the owners count.
 
-    One byte is enough because numbers are below 100, and other scopes than EVERYWHERE have only 1 or MAJORITY.
+    One byte is enough because counts are below 100, and scopes other than EVERYWHERE allow only 1 or MAJORITY.
     """
     return (count + 100 * scope) & 0xFF
 
@@ -99,9 +100,10 @@ class Level(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, r: bytes, w: bytes) -> "Level":
-        """Returns the level that reads as `r` and writes as `w`, each of which is a number or the name of a level.
+        """Returns the level that reads as `r` and writes as `w`. Each of the two is a number or the name of a level.
 
-        It is sloppy only if both are. Raises UnknownLevel if a name is unknown, or only one of the two is `linearizable`.
+        The result is sloppy only if `r` and `w` both name sloppy levels. Raises UnknownLevel if a name is unknown, or only
+        one of the two is `linearizable`.
         """
         reads, writes = (cls.parse(text if not text.isdigit() else b"r=%b,w=%b" % (text, text)) for text in (r, w))
         if reads == writes:
@@ -135,10 +137,11 @@ def without_fallbacks(level: Level) -> Level:
 
 @lru_cache(maxsize=256)
 def with_sync(level: Level, n: int) -> Level:
-    """Returns the level for a `MULTI` or script that was asked to run at `level`, and uses a linearizable key beside other
-    keys.
+    """Returns the consistency level for a `MULTI` or script that uses a linearizable key beside other keys. `level` is what
+    the client has asked for.
 
-    The result needs at least a majority of the `n` owners, and they answer only with what is synced to their disks.
+    The result needs at least a majority of the `n` owners. At that level, owners answer only with what is synced to their
+    disks.
     """
     both = covering((STRONG, level), n, True)
     if level.synced or (both.r == both.w == MAJORITY and both.read_scope == both.write_scope == EVERYWHERE):
@@ -155,12 +158,12 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
     """
 
     def is_enough(count: int, scope: int, asked: int, asked_scope: int, is_sloppy: bool) -> bool:
-        """Returns whether waiting for `count` owners in `scope` guarantees all that waiting for `asked` owners in
-        `asked_scope` does.
+        """Returns whether waiting for `count` owners in `scope` is at least as strong as waiting for `asked` owners in
+        `asked_scope`. A scope says which owners count: all, those of this data centre, or those of each data centre.
 
-        A wider scope is not always enough, because a majority of all owners need not include a majority in this data centre.
-        It is enough if the asked level `is_sloppy`: that promises a local majority only while the local owners answer, and
-        these are asked first.
+        A majority of all owners does not usually replace a local majority, because it need not include one. It does if the
+        asked level `is_sloppy`. A sloppy level promises a local majority only while the local owners answer, and local owners
+        are always asked first.
         """
         is_implied = asked == 1 or (asked_scope == LOCAL and (is_sloppy or not spans_datacenters))
         is_as_wide = is_implied or count == ALL_OWNERS or scope in (asked_scope, EACH)

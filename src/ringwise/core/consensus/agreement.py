@@ -50,13 +50,16 @@ class Promise(NamedTuple):
 
 
 class Agreement:
-    """One Paxos ballot, which this node proposes for the running steps of a queue. A step is an update, a MULTI or a script.
+    """One Paxos ballot, which this node proposes for the running steps of a queue. A *step* is an update, a MULTI or a
+    script.
+
     `scope` says whose majority counts: that of the owners in this data centre, or that of all owners.
 
     `check`, `prepare` and `accept` wait on a fiber. They raise LeaseLost if the steps can begin again, or another Failure.
 
     A step is *open* at an owner from its prepare until it is *settled*, which means that a majority has stored its changes as
-    ordinary records. Changes that are accepted but not yet settled are *pending*.
+    ordinary records. Changes that are accepted but not yet settled are *pending*. A *read-only check* is a prepare without a
+    ballot, in which the owners only compare checksums.
     """
 
     def __init__(self, shared: SharedState, rounds: Rounds, queue: KeyQueue, scope: int) -> None:
@@ -110,14 +113,11 @@ class Agreement:
     def prepare(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b""
     ) -> Promise:
-        """Asks a majority to promise the ballot and to compare their records of these keys with `checksums`. Returns what the
-        owners report: the keys that differ, and any pending changes. It may be repeated with other keys. `promised_by` is an
-        owner that has already answered the same question when it granted the lease.
+        """Asks a majority to promise the ballot, and to compare their records of these keys with `checksums`. Returns the
+        keys that still have to be read, and any pending changes.
 
-        If an owner reports pending changes, the prepare is sent a second time, and they count only if it finds them again.
-        The reason is that a later step may have dropped them. All owners hear of that later step before a majority forgets
-        it, but in a single round one owner may have voted before it heard, and another after it forgot. For the same reason,
-        this node's own state counts as it is after the round.
+        The call may be repeated with other keys. `promised_by` is an owner that has already sent its promise when it granted
+        the lease. Pending changes are returned only if a second prepare finds them again.
         """
         assert self.phase in (NEW, PREPARING, PROMISED), "after an accept, a ballot reads nothing"
         if self._wait_for_old_votes():
@@ -127,6 +127,9 @@ class Agreement:
         self.phase = PREPARING
         round_, question = self._ask_for_promises(row_keys, checksums, only_reads, promised_by)
         newest = self._newest_vote(round_)
+        # A later step may have dropped the pending changes. All owners hear of that step before a majority forgets it, but
+        # in a single round one owner may have voted before it heard, and another after it forgot. So a second prepare has
+        # to find the changes again. For the same reason, this node's own state counts as it is after the round.
         if newest.changes and newest.ballot != self._pending_ballot:
             self._pending_ballot = newest.ballot
             return self.prepare(row_keys, checksums, only_reads=False)
@@ -147,7 +150,9 @@ class Agreement:
         return Promise(newest.changes, unread, crossing > self._other_settled)
 
     def _wait_for_old_votes(self) -> bool:
-        """Waits until this node has loaded the votes from before its start. Returns whether it has had to wait."""
+        """Waits until this node has loaded the promises and accepts that it logged before its restart. Returns whether it has
+        had to wait.
+        """
         if self._acceptor.is_loaded:
             return False
         wait(self._acceptor.when_loaded)
@@ -156,11 +161,11 @@ class Agreement:
     def _ask_for_promises(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId
     ) -> tuple[Round, PrepareStep]:
-        """Sends the prepare, votes on it here, and waits for a majority. Returns the round and the message that was sent.
+        """Sends the prepare to the owners, adds this node's own vote, and waits for a majority. Returns the round of votes
+        and the message that was sent. Raises a Failure if no majority agrees.
 
-        If the round is lost, it raises a Failure. A read-only check that runs without a lease asks only the owners that were
-        chosen for the lease, and raises LeaseLost if they do not answer. The steps then request a real lease, and that
-        request can turn to another owner.
+        A read-only check may run before any owner has granted a lease. Such a check asks only a fixed set of owners, and
+        raises LeaseLost if they do not agree. The steps then request a lease, because that request can turn to other owners.
         """
         acceptor = self._acceptor
         lease = self._lease
@@ -196,11 +201,11 @@ class Agreement:
         return newest
 
     def _is_read(self, round_: Round, question: PrepareStep, newest: bytes) -> bool:
-        """Returns whether equal checksums in this round count as a read at the level of the steps. `newest` is the greatest
-        ballot that a voter has accepted.
+        """Returns whether a key whose checksums were equal in this round needs no further read. That needs enough owners for
+        the consistency level of the steps, and a slot that is not moving.
 
-        They do not count if that ballot was not yet settled when this node asked, because an owner may have compared its
-        records just before it got that step.
+        `newest`, the greatest ballot that a voter has accepted, must also have been settled when this node asked. Otherwise
+        an owner may have compared its records just before it stored the changes of that ballot.
         """
         replicas = round_.replicas
         is_enough = replicas.votes(round_.agreed, reading=True) >= replicas.needed(self._lease.level.r)
@@ -276,11 +281,12 @@ class Agreement:
         return all(replicas.is_majority((self._me, owner)) for owner in others)
 
     def _may_ask_new_owners(self) -> bool:
-        """Returns whether an accept that a move of the slot has cut short may be repeated at the slot's present owners (T4).
+        """Returns whether an accept may be repeated at the slot's present owners, after a change of owners has interrupted it
+        (T4).
 
-        The present owners have received the ballots that the earlier owners remembered (recovery.py), but not those that were
-        forgotten, which only an earlier owner still rules out. So this node must still be an owner, unless the move has added
-        no new owner.
+        It may if this node is still an owner, or if no new owner was added. The reason is that a new owner learns only the
+        ballots that the earlier owners still remembered (recovery.py). So only an earlier owner can refuse a ballot that lies
+        below a forgotten one.
         """
         topology = self._shared.topology
         writers = topology.sets[topology.owner_set[self._queue.slot]].writers

@@ -36,10 +36,10 @@ KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
 
 
 def _merged(local: bytes, present: bytes | None, after: bytes) -> bytes:
-    """Returns the record to store for a step's result `after`, merged with this node's `present` record if that is no longer
-    the `local` record on which the step ran.
+    """Returns the record to store after an update has turned this node's record `local` into `after`. If this node's record
+    has meanwhile changed to `present`, the result merges `present` and `after`.
 
-    Raises Busy if the present record is not in memory or cannot take the change. It may also raise PageUnreadable.
+    Raises Busy if `present` is None (not in memory), or cannot be merged with `after`. It may also raise PageUnreadable.
     """
     if present is None or (present is not local and refuses(present, after)):
         raise Busy(NOT_STORED)
@@ -76,16 +76,16 @@ class ChosenChanges(NodeProtocol):
         is_chosen: bool = True,
         are_own: bool = False,
     ) -> bool:
-        """Begins to write the changes of some keys of one group, in one frame. Each change names a key object, which is the
-        sink that gets the outcome of its write.
+        """Begins to write the changes of some keys of one group, all in one message. Each change begins with a `LeasedKey`,
+        which is told the outcome of that key's write.
 
-        Returns False if no write has begun. Then either one of the key objects has been told the failure, or `again` will be
-        called for another try.
+        Returns False if no write has begun. Then either one `LeasedKey` has been told the failure, or `again` will be called
+        for another try.
 
-        `stored_at` is an owner that has the changes already, or b"". A plain SET that has arrived since `since_ms`, and that
-        the changes would hide, is written again (R11). Unless `is_chosen` is set, the write may still be refused for lack of
-        room. `are_own` says that the steps have used only this node's records, and no earlier leaseholder's pending change. A
-        key whose record has not changed since then skips the checks for data from other nodes.
+        `stored_at` is an owner that has the changes already, or b"". If the changes would hide a plain SET that has arrived
+        since `since_ms`, that SET is written again (R11). Unless `is_chosen` is set, the write may still be refused for lack
+        of room. `are_own` says that the changes were made from this node's records alone. Keys whose records are still the
+        same then skip the checks that data from other nodes needs.
         """
         # hot path
         merged = []
@@ -126,8 +126,8 @@ class ChosenChanges(NodeProtocol):
     def _batch_for(
         self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
     ) -> WriteBatch | None:
-        """Returns the write batch that takes the changes, or None if they are refused or have to wait. Unsent reads of their
-        keys are sent first (B1).
+        """Returns the batch of outgoing writes to which the changes may be added, or None if they are refused or have to
+        wait. If reads of the same keys are still queued, those reads are sent first (B1).
         """
         key = changes[0][0]
         if open_reads := self._reads.open_keys:
@@ -144,7 +144,9 @@ class ChosenChanges(NodeProtocol):
 
 
 class Writer:
-    """Stores chosen changes of any groups one by one, and tells when all their writes have ended."""
+    """Writes changes that Paxos has chosen to the owners of their keys, one by one, and reports when all writes have
+    succeeded or failed.
+    """
 
     __slots__ = ("_awaited", "_since_ms", "_then", "chosen")
 
@@ -160,8 +162,8 @@ class Writer:
         self._then = then
 
     def store(self, change: Change) -> bool:
-        """Begins the write of a chosen change whose key is in memory. Returns False if the write could not begin, in which
-        case the change counts as ended but not stored.
+        """Begins to write a chosen change, whose key must be in memory. Returns False if the write could not begin. That
+        counts as a failed write.
         """
         # hot path
         changes = [(change, change.record, change.after)]

@@ -68,9 +68,10 @@ class _Proposal(Struct, Sink, eq=False):
 
 
 class FastPath(NodeProtocol):
-    """Runs steps (updates, MULTIs or scripts) on one key, and has the owners accept their change by Paxos. It needs no
-    prepare, because the other owner has sent its promise with the grant of the lease. Anything unusual is handed to a
-    *proposer* (proposer.py), which runs the full protocol.
+    """Runs *steps* (updates, MULTIs or scripts) on one key, and has the owners accept their change by Paxos.
+
+    It needs no round of prepares, because one other owner has sent its promise when it granted the key's lease. Anything
+    unusual is handed to a *proposer* (proposer.py), which runs the full protocol.
     """
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, short_cut: ShortCut) -> None:
@@ -82,8 +83,11 @@ class FastPath(NodeProtocol):
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
 
     def promised_record(self, queue: KeyQueue, prepare: Prepare) -> bytes | None:
-        """Returns this node's record of the key if the running steps can take the fast path, and None otherwise. They can if
-        all use only the prepared key, and the promise that came with the grant still holds for that record.
+        """Returns this node's record of the key that `prepare` names, if the queue's running steps can take the fast path.
+        Returns None otherwise.
+
+        The steps must use only that key, and the other owner's promise must still hold for the record. A large string, a key
+        that is not in memory or may have been evicted, and a backup's pause also rule the fast path out.
         """
         # hot path
         for each in queue.running:
@@ -149,9 +153,11 @@ class FastPath(NodeProtocol):
             self._accept_here(proposal)
 
     def _is_first_run(self, queue: KeyQueue, receipt: bytes) -> bool:
-        """Returns whether the queue runs a single step, `receipt` is the row key of that step's receipt, and this node has
-        nothing stored under it. A receipt is the stored reply that shows that a forwarded step has run. The other owner has
-        reported with its promise that it has none either, so True means that the step has not run before (R19).
+        """Returns whether the queue runs only one step, which another node has forwarded, and which has certainly not run
+        before (R19).
+
+        A forwarded step stores its reply under the row key `receipt`. The other owner has already reported that it has no
+        such reply, so only this node's store is checked.
         """
         # hot path
         step = queue.running[0].step
@@ -194,7 +200,9 @@ class FastPath(NodeProtocol):
     # -- accept
 
     def _accept_here(self, proposal: _Proposal) -> None:
-        """Accepts the proposed change at this node, and logs that vote. The other owner is asked at the end of the turn."""
+        """Accepts the proposed change at this node, and logs that vote. The other owner is asked later, once the log has been
+        written.
+        """
         # hot path
         queue = proposal.queue
         change = proposal.change
@@ -213,7 +221,9 @@ class FastPath(NodeProtocol):
         self._unsent[kind].append(proposal)
 
     def _send(self) -> None:
-        """Asks the other owners to accept this turn's proposals, as soon as the log has this node's own votes on them."""
+        """Asks the other owners to accept the proposals that have not been sent yet. It first waits until this node's own
+        votes on those proposals are in the log.
+        """
         if self._journal.entries and not self._store.failed:
             self._acceptor.after_log(self._send)
             return
@@ -292,8 +302,8 @@ class FastPath(NodeProtocol):
             self._give_up(proposal)
 
     def _settle_unchanged(self, proposal: _Proposal) -> None:
-        """Settles the ballot of steps that have changed nothing. Linearizable steps first wait until this node's log is
-        synced, because their replies rest on its record.
+        """Closes the ballot of steps that have changed nothing, and reports their success. Linearizable steps first wait
+        until this node's log is synced, because their replies rely on a record that may not be on the disk yet.
         """
         proposal.queue.lease.take_ballot()
         if proposal.change.level.synced:
@@ -311,8 +321,8 @@ class FastPath(NodeProtocol):
         proposal.then(Ending(None, proposal.written) if proposal.written else DONE)
 
     def _give_up(self, proposal: _Proposal, needed: int = 2, acknowledged: int = 1) -> None:
-        """Ends the steps of a proposal with an unknown outcome. Their change stays pending, and inquiry.py finds out whether
-        it takes effect.
+        """Reports that the outcome of a proposal's steps is unknown. Their change may still take effect, and an `Inquiry`
+        later finds out whether it has.
         """
         change = proposal.change
         is_proposed = self._shared.proposals.pop(change.row_key, None) is not None
@@ -326,7 +336,7 @@ class FastPath(NodeProtocol):
 
 
 def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Proposal]]:
-    """Yields the proposals in lists that fit into a frame."""
+    """Splits the proposals into lists that each fit into one message of about `bytes_max` bytes, and yields these lists."""
     start = size = 0
     for at, proposal in enumerate(proposals):
         own_size = len(proposal.change.row[3]) + (len(proposal.receipt.after) if proposal.receipt else 0)

@@ -60,8 +60,11 @@ class _VerdictSink(Then):
 
 
 class Inquiry(NodeProtocol):
-    """Finds out what became of the steps of one attempt whose outcome is unknown, and answers them. The queue of their key
-    goes on with other steps meanwhile.
+    """Finds out whether a write with an unknown outcome has taken effect, and then answers the steps that have made the
+    write.
+
+    A *step* is an update, a MULTI or a script. It is *forwarded* if another node has sent it here. Later steps on the same
+    key do not wait for the inquiry. A *dot* is the id of a version: its writer and a counter.
     """
 
     def __init__(
@@ -135,8 +138,8 @@ class Inquiry(NodeProtocol):
         return replicas.is_majority([self._peers.me, *self._peers.up(replicas.writers)])
 
     def _ask(self, job: Job, question: _Question) -> bytes:
-        """Runs the question as a step on its key, and returns _TAKEN, _DROPPED or _UNTOLD. Raises the step's Failure if it
-        fails.
+        """Runs `question`, a step that looks for the write's dot in the key's record. Returns _TAKEN if the write has taken
+        effect, _DROPPED if it never will, or _UNTOLD if the record does not tell. Raises a Failure if `question` fails.
         """
         level = without_fallbacks(self._level)
         verdict: bytes = job.wait(
@@ -145,15 +148,17 @@ class Inquiry(NodeProtocol):
         return verdict
 
     def _is_worth_waiting(self) -> bool:
-        """Returns whether to keep asking for the outcome. That needs a step that uses Paxos and comes from a client of this
-        node, and a majority that may still answer in time. A forwarded step does not count, because the node that has sent it
-        asks again by itself (R19).
+        """Returns whether to keep asking for the outcome. That is worthwhile if a client of this node waits for a step that
+        uses Paxos, and a majority may still answer in time. A forwarded step does not count, because its sender asks again by
+        itself (R19).
         """
         own = next((each for each in self._steps if each.decides and not each.sink.is_forwarded()), None)
         return own is not None and may_learn_outcome(self._shared, self._slot, self._level, own.arrived_ms)
 
     def _run_again(self) -> None:
-        """Runs the dropped steps again. A step that was forwarded, or whose deadline has passed, is refused instead."""
+        """Runs the steps again, after their write has turned out to have no effect. A step that was forwarded, or whose
+        deadline has passed, is refused instead.
+        """
         for each in self._steps:
             if each.sink.is_forwarded() or self._terms.is_late(self._slot, each):  # R1: its sender may have given up
                 each.sink.failed(each.index, Busy(OVERTAKEN))
@@ -161,8 +166,10 @@ class Inquiry(NodeProtocol):
                 self._run_step(each.key, each.step, each.asked, each.sink, each.index, self._bucket)
 
     def _give_up(self) -> None:
-        """Fails the steps whose outcome stays unknown. A step that had failed by itself keeps its own error. The sink of a
-        blocking pop may instead hold the reply back, to deliver it later (R14).
+        """Fails the steps, because the outcome of their write stays unknown. A step that had failed by itself keeps its own
+        error.
+
+        The caller of a blocking pop may choose to keep waiting instead. `_deliver` then answers that pop later (R14).
         """
         for each in self._steps:
             outcome = each.outcome
@@ -172,12 +179,12 @@ class Inquiry(NodeProtocol):
                 each.refuse(self._failure)
 
     def _deliver(self, waiting: Waiting) -> None:
-        """Sends the reply that a step's sink has held back, if this node's record shows that the step's change has taken
-        effect. Otherwise it fails the step.
+        """Sends the postponed reply of a step, if this node's record shows that the step's write has taken effect. Otherwise
+        it fails the step.
 
-        A change that was proposed by Paxos has been finished or dropped by a later step by now, so its dot in the record
-        decides (R12). After a write without Paxos, the record must still be exactly the written one, because another update
-        may have run at the same time (R11).
+        If the write was proposed by Paxos, the record must have seen the write's dot. That is conclusive, because a later
+        step has completed or discarded the write by now (R12). After a write without Paxos, the record must still be exactly
+        the written one, because another update may have run at the same time (R11).
         """
         if self._undecided is not None:
             record = self._store.find(self._slot, self._undecided.row_key)

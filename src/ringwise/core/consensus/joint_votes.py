@@ -57,7 +57,9 @@ class JointVote(Struct, eq=False):
 
 
 class JointVotes(NodeProtocol):
-    """Keeps an owner's joint votes in memory and in its log. The rules of voting are in vote_table.py."""
+    """Keeps an owner's joint votes in memory and in its log. A *joint vote* is one Paxos promise or accept that covers
+    several groups of keys of a transaction. The rules of voting are in vote_table.py.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -116,7 +118,7 @@ class JointVotes(NodeProtocol):
         self.to_forget.append(vote)
 
     def drop(self, vote: JointVote) -> None:
-        """Forgets a joint vote, and deletes its row from the log. The vote must have been closed."""
+        """Forgets a joint vote, and deletes its row from the log. The caller must have called `close` for the vote."""
         # hot path
         settled = self.settled
         del self.all[vote]

@@ -38,7 +38,7 @@ _is_asked_linearizable = attrgetter("asked.linearizable")
 
 
 class Waiting(Struct, eq=False):
-    """A step, from its arrival to its outcome."""
+    """A *step* (an update, a MULTI or a script), from its arrival to its outcome. `sink` is the object that gets the outcome."""
 
     key: bytes
     step: Step
@@ -71,7 +71,9 @@ class Waiting(Struct, eq=False):
         return self.sink.is_abandoned(self.index) and not self.step.only_reads
 
     def refuse(self, failure: Failure) -> None:
-        """Fails the step with the `failure` of its attempt. A step that had failed by itself keeps its own error."""
+        """Reports `failure` to the sink. If the step has already failed with an error of its own, that error is reported
+        instead.
+        """
         self.sink.failed(self.index, self.outcome if isinstance(self.outcome, Failure) else failure)
 
 
@@ -103,8 +105,10 @@ End: TypeAlias = Callable[[Ending], None]
 
 
 class KeyQueue(Struct, eq=False):
-    """The steps (updates, MULTIs or scripts) that this node has to run on one key or group of keys. Those in `running` share
-    the present attempt under the lease, and those in `waiting` come later.
+    """The *steps* (updates, MULTIs or scripts) that this node has to run on one key or group of keys.
+
+    The steps in `running` are executed and written together, in one *attempt* under the key's lease. Those in `waiting` come
+    later. `needs` says what even read-only steps must get from the owners: NOTHING, the GRANT of a lease, or a Paxos PROMISE.
     """
 
     key: bytes  # For a group, this is its name.
@@ -128,8 +132,8 @@ class KeyQueue(Struct, eq=False):
         self.waiting.append(waiting)
 
     def start(self, level: Level) -> None:
-        """Moves steps from the front of `waiting` to `running`. It stops at the first step with another level, or at the
-        limits of one attempt.
+        """Moves steps from the front of `waiting` to `running`. It stops at the first step whose consistency level is not
+        `level`, or when the attempt has reached its limit of arguments or bytes.
         """
         # hot path
         waiting = self.waiting
@@ -176,30 +180,33 @@ class KeyQueue(Struct, eq=False):
             each.outcome = b""
 
     def widen(self) -> None:
-        """Notes that the steps need other keys of the group."""
+        """Notes that the steps need more keys of the group than the one key after which the lease is named."""
         self.is_wide = True
 
     def require(self, needs: int) -> None:
-        """Notes that the next attempt needs at least a GRANT or a PROMISE from the owners, even if its steps only read."""
+        """Raises the queue's `needs` to at least the given value, for the next attempt."""
         self.needs = max(self.needs, needs)
 
     def require_again(self, needs: int) -> None:
-        """Notes that the steps of a failed attempt need at least a GRANT or a PROMISE from the owners when they run again. If
-        no step is running any more, it resets `needs` to NOTHING.
+        """Raises the queue's `needs` to at least the given value, for the repetition of a failed attempt. If no running step
+        is left to repeat, it resets `needs` to NOTHING instead.
         """
         self.needs = max(self.needs, needs) if self.running else NOTHING
 
     def note_fallback(self) -> None:
-        """Tells the sinks of the running steps that a fallback node has counted towards their quorum. If a script is among
-        the steps, it also sets `is_wide`, so that they run in a proposer (proposer.py). Only there can a script learn of the
-        fallback node.
+        """Tells the callers of the running steps that a fallback node has counted towards the quorum.
+
+        If a script is among the steps, it also sets `is_wide`. That makes a `Proposer` run the steps, because only a
+        `Proposer` can tell a script about the fallback node.
         """
         self.is_wide |= self.may_widen()
         for each in self.running:
             each.sink.fallback_counted(each.index)
 
     def note_checksum(self, checksum: bytes, now_ms: float) -> float:
-        """Notes the key's present checksum. Returns when it was last seen to change, or minus infinity."""
+        """Notes the present checksum of the key's record. Returns the time of the last call that found a changed checksum, or
+        minus infinity if none has.
+        """
         last, changed_ms = self.progress or (checksum, -inf)
         if checksum != last:
             changed_ms = now_ms
@@ -212,8 +219,8 @@ class KeyQueue(Struct, eq=False):
     # -- what the running steps need
 
     def must_agree(self) -> bool:
-        """Returns whether the running steps need Paxos: their level uses a majority, and one of them is a deciding step,
-        whose write must not merge with a concurrent one. A lone owner needs no agreement.
+        """Returns whether the running steps need Paxos. They do if their consistency level uses a majority, and the write of
+        at least one step must not merge with a concurrent write. A key with only one owner never needs Paxos.
         """
         lease = self.lease
         return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)
@@ -229,6 +236,8 @@ class KeyQueue(Struct, eq=False):
         return any(isinstance(each.step, WideStep) for each in self.running)
 
     def names(self) -> Names:
-        """Returns the names of the collection's members that the running steps use, or None if they may use all members."""
+        """Returns the names of the members that the running steps use, if the key is a collection such as a set or a hash.
+        Returns None if the steps may use all members.
+        """
         of_each = [each.step.names() for each in self.running]
         return None if None in of_each else {name for names in of_each for name in names or ()}

@@ -36,8 +36,10 @@ class _ContextReader(Then):
 
 
 class LateHandover(NodeProtocol):
-    """Merges the late writes that this node keeps into their keys, in background jobs. A late write is an ordinary write that
-    arrived after its key had become linearizable.
+    """Merges the late writes that this node keeps into their keys, in background jobs.
+
+    A *late write* is an ordinary write that arrived after its key had become linearizable. Its `state` is the record that it
+    has written. A *handover* is the job that merges one late write.
     """
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
@@ -50,7 +52,9 @@ class LateHandover(NodeProtocol):
         self._timers.add(self._begin_some, self._late.added)
 
     def _begin_some(self) -> float:
-        """Starts as many handovers as the limits allow. Returns when it has to run next."""
+        """Starts handovers, up to the limits on their number and their bytes. Returns the time at which to call this method
+        again.
+        """
         late = self._late
         if not late.keys or self._shared.keeps_records:
             return inf
@@ -114,8 +118,8 @@ class LateHandover(NodeProtocol):
             self._bytes -= size
 
     def _key_lacks(self, job: Job, bucket: Bucket, row_key: bytes, state: bytes) -> bool:
-        """Returns whether the state of a late write still has to be merged into its key, which it reads at `linearizable`.
-        Raises the read's Failure if that fails.
+        """Reads the key at `linearizable`, and returns whether the `state` of a late write still has to be merged into that
+        key. Raises a Failure if the read fails.
         """
         if is_delta(state) and not is_memory_row(row_key):  # No step has seen it.
             return True
@@ -126,8 +130,8 @@ class LateHandover(NodeProtocol):
         return not (has_seen_all(agreed, state) or is_evicted)
 
     def _merge(self, job: Job, row_key: bytes, state: bytes) -> bool:
-        """Merges the state of a late write into its key by an agreed step, and returns True. Returns False if the bucket was
-        flushed, and raises the step's Failure if that fails.
+        """Merges the state of a late write into its key, by an update that the owners accept by Paxos. Returns True
+        afterwards, or False if the bucket was flushed. Raises a Failure if the update fails.
         """
         if (bucket := self._bucket_of(row_key)) is None:
             return False
@@ -136,6 +140,8 @@ class LateHandover(NodeProtocol):
         return True
 
     def _bucket_of(self, row_key: bytes) -> Bucket | None:
-        """Returns the bucket of a row, or None if it was flushed (T5)."""
+        """Returns the bucket to which `row_key` belongs, or None if that bucket has been flushed since the row was written
+        (T5).
+        """
         is_live = row_key[:BUCKET_BYTES] in self._live
         return self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) if is_live else None

@@ -61,9 +61,14 @@ class _HintQuestion(Request):
 
 
 class LeasedKeys(NodeProtocol):
-    """Reads the keys whose lease this node holds, and makes the working copies on which steps (updates, MULTIs or scripts)
-    run. It serves the steps that the owners agree on by Paxos, and those that rely on the lease alone. It also holds the
-    protocols that steps use, such as leases, fences and rounds.
+    """Reads the keys whose lease this node holds, and makes the working copies on which *steps* (updates, MULTIs or scripts)
+    run.
+
+    It serves the steps that the owners agree on by Paxos, and those that rely on the lease alone. It also holds the protocols
+    that steps use, such as leases, fences and rounds.
+
+    A *stamp* is a timestamp of the hybrid clock, and orders the writes of a key. A *plain SET* takes no lease. A step is
+    *open* from its Paxos prepare until a majority has stored its changes.
     """
 
     delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
@@ -104,15 +109,18 @@ class LeasedKeys(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no proposer holds a record that it has read from other owners. Tombstones are not collected until
-        then, because the proposer may write that record back much later, which would revive a deleted value (V8).
+        """Returns True unless running steps hold a record that they have read from other owners.
+
+        Tombstones are collected only while this is True. The steps may write such a record back much later, and without the
+        tombstone that would revive a deleted value (V8).
         """
         return not self.holding
 
     def ask_owners(self, key: LeasedKey, again: bool = False) -> None:
-        """Starts a read of the key at R owners. The `key` object is the sink that gets the result.
+        """Starts a read of the key at R owners. The result is reported to the `key` object.
 
-        With `again`, it reads all owners that are up in this data centre, because R of them may have evicted the key (S7).
+        With `again`, it reads from all owners that are up in this data centre, because the first R may have evicted the key
+        (S7).
         """
         level = key.level
         if again:
@@ -126,11 +134,12 @@ class LeasedKeys(NodeProtocol):
         self._reads.get(key.key, level, key, SECOND_READ * again, key.bucket, key.names, ordered=False, raw=True)
 
     def _ask_for_hints(self, key: LeasedKey) -> None:
-        """Asks the owners whether one of them has evicted a write of the key that another owner has missed, and notes that in
-        `key` (S7).
+        """Asks the owners whether one of them has evicted a write of the key that another owner has missed. If so, that is
+        noted in `key` (S7).
 
-        The read follows on the same links, so nothing has to wait for the answers. If this node lacks the key, it asks only
-        while repair has not yet compared the owners.
+        Nothing waits for the answers. They arrive in time, because the caller's read of the key follows on the same
+        connections. If this node lacks the key, it asks only until anti-entropy repair has compared this node with all those
+        owners.
         """
         peers = self._peers
         slot = key.slot
@@ -151,7 +160,9 @@ class LeasedKeys(NodeProtocol):
                 peers.ask(owner, question, frame)
 
     def is_stale(self, lease: Lease) -> bool:
-        """Returns whether the owners of the lease's slot have changed since it was asked for, or its bucket was flushed."""
+        """Returns whether the slot of the lease has changed its owners since the lease was requested, or the key's bucket has
+        been flushed.
+        """
         return self._topology.changed[lease.slot] > lease.epoch or lease.row_key[:BUCKET_BYTES] not in self._live
 
     def has_regained_majority(self, lease: Lease) -> bool:
@@ -165,11 +176,11 @@ class LeasedKeys(NodeProtocol):
         return replicas.needed(lease.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
 
     def may_check(self, queue: KeyQueue) -> bool:
-        """Returns whether the queue's steps may try a read-only check, in which the owners compare checksums and promise
-        nothing, instead of a Paxos prepare (R12).
+        """Returns whether the queue's steps may skip the Paxos prepare, and only have the owners compare checksums (R12).
 
-        The owners chosen for the lease must be enough for the level's reads, and its writes must need no others. The slot
-        must not be moving, no earlier step may be open, and no ballot may be under way or required.
+        The owners that were chosen for the lease must be enough for a read at the steps' consistency level. A write at that
+        level must need no further owners. The slot must not be moving, and no earlier step may be open. The queue must
+        neither require a promise nor have asked for one.
         """
         lease = queue.lease
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -179,8 +190,11 @@ class LeasedKeys(NodeProtocol):
         return queue.needs != PROMISE and lease.prepare is None and not self.acceptor.is_open(lease.row_key)
 
     def is_promised(self, lease: Lease, prepare: Prepare, record: bytes) -> bool:
-        """Returns whether the promise that came with the lease's grant can replace a round of prepares (R12). It can if it is
-        recent, the other owner had this very `record`, and no step has been open on the group since.
+        """Returns whether a round of Paxos prepares can be skipped, because another owner has sent its promise when it
+        granted the lease (R12).
+
+        The promise must be recent, and that owner must have had exactly this `record`. No step may have been open on the
+        key's group since. The lease must still be valid, and this node must be able to log its own vote.
         """
         # hot path
         if record[CHECKSUM] != prepare.checksum or None in lease.told or lease.is_doubted or lease.has_lapsed:
@@ -196,14 +210,16 @@ class LeasedKeys(NodeProtocol):
         return self.acceptor.is_calm(lease.row_key, prepare.ballot, prepare.settled)
 
     def share_used(self, lease: Lease) -> float:
-        """Returns how much of a request timeout the lease has used up, as a fraction. The time counts from the request for
-        the lease, or from the last long step in its slot.
+        """Returns the age of the lease as a fraction of the request timeout. If a long-running step has occupied the lease's
+        slot meanwhile, the age counts from that step instead of from the request for the lease.
         """
         return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._timeout_ms
 
     def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
-        """Returns a working copy of the record for a run of the steps, and notes the record and the stamp of their writes in
-        `key`. `is_merged` says that the record includes versions from other owners.
+        """Returns a working copy of `record`, on which the steps can run.
+
+        It also sets `key.record` to the record, and `key.floor` to the least stamp that the steps' writes will get.
+        `is_merged` says that the record includes versions from other owners.
         """
         # hot path
         wall_ms = self._now.wall_ms
@@ -223,16 +239,20 @@ class LeasedKeys(NodeProtocol):
         return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
     def hide_evicted(self, working_copy: WorkingCopy, slot: int) -> None:
-        """Sets up the working copy of a key that a majority lacks, so that a tombstone is written below its changes. The
-        tombstone hides an old copy that another owner has not evicted (S7).
+        """Marks a working copy so that its write will include a tombstone that is older than the steps' changes.
+
+        The caller has found that a majority lacks the key, perhaps through eviction. The tombstone deletes an old value that
+        another owner may still have (S7).
         """
         working_copy.evicted_stamp = max(self._eviction.may_lack_upto(slot), working_copy.stamp)
         working_copy.stamp = 0
         self._clock.follow(working_copy.evicted_stamp + 2, self._now.wall_ms)
 
     def make_linearizable(self, working_copy: WorkingCopy, row_key: bytes) -> None:
-        """Prepares a working copy for linearizable steps (R7). If its record is linearizable already, this converts the
-        format of release 0.4.0, and removes what has expired on all clocks.
+        """Prepares a working copy for linearizable steps (R7).
+
+        If the key is linearizable already, this also removes the values and fields that have expired by the clocks of all
+        nodes. A record in the format of release 0.4.0 is converted to the present format.
         """
         # hot path
         working_copy.is_linearizable = True
@@ -245,8 +265,10 @@ class LeasedKeys(NodeProtocol):
             self._shared.note_vanished(row_key, state)
 
     def _stamp(self, lease: Lease, record: bytes) -> int:
-        """Returns the stamp for an update's writes. It lags behind the clock, so that plain SETs under way count as later,
-        but lies above the write of a leaseholder that has lost its lease (R11).
+        """Returns the stamp for an update's writes.
+
+        The stamp lags behind the clock, so that plain SETs that are still under way count as later than the update. If an
+        earlier leaseholder may have written after losing its lease, the stamp is raised above that write (R11).
         """
         # hot path
         now = self._clock.issue()
@@ -274,8 +296,11 @@ class LeasedKeys(NodeProtocol):
         return versions.merge(record, tombstone) if record else tombstone
 
     def evicted_upto(self, queue: KeyQueue) -> int:
-        """Returns the stamp up to which a pending change of the queue's group may have been stored, replaced and evicted
-        since it was accepted (S7). Returns 0 if the bucket does not evict.
+        """Returns the greatest stamp that an evicted write of the queue's keys may have had, or 0 if the bucket does not
+        evict (S7).
+
+        If an unfinished Paxos change is no newer than that stamp, and its key is absent, the change may already have been
+        stored, overwritten and evicted.
         """
         if not queue.bucket.evicts:
             return 0
@@ -283,7 +308,9 @@ class LeasedKeys(NodeProtocol):
         return max(old, self._eviction.may_lack_upto(queue.slot))
 
     def has_lost_last_write(self, lease: Lease) -> bool:
-        """Returns whether an owner of the lease has evicted a write of its key that another owner has missed (S7)."""
+        """Returns whether the leased key's last write may be lost, because one owner has evicted it and another has missed it
+        (S7). It judges by this node's record, and by what the owners have reported when they granted the lease.
+        """
         own = self.granter.checksum(lease.row_key, self._store.find(lease.slot, lease.row_key))
         return EVICTED in (own, *lease.told)
 
@@ -295,8 +322,8 @@ class LeasedKeys(NodeProtocol):
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 
     def admits(self, key: LeasedKey, again: Callable[[], None], sink: Sink) -> bool:
-        """Returns whether a write of the key could begin now. If not, either the sink gets the failure, or `again` is called
-        when it is time for another try.
+        """Returns whether a write of the key could begin now. If not, either `sink` is told why the write is refused, or
+        `again` is called when it is time for another try.
         """
         return self.writes.batch_for(key.slot, key.row_key, key.level, False, again, sink, 0, key.bucket) is not None
 
@@ -305,7 +332,7 @@ class LeasedKeys(NodeProtocol):
         return key.differs or self._writes_more(key.slot, key.level)
 
     def _writes_more(self, slot: int, level: Level) -> bool:
-        """Returns whether a write at this level needs owners that a read does not."""
+        """Returns whether a write at this consistency level may need owners that a read at the same level does not ask."""
         if level.read_scope != level.write_scope:
             return True
         if level.w == level.r:

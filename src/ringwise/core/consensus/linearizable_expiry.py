@@ -12,11 +12,12 @@ from ringwise.core.turn_clock import TurnClock
 
 
 def certain_ms(now: TurnClock, state: bytes) -> int:
-    """Returns the wall time by which to judge the expiry of a linearizable state: a time that the members' clocks have all
-    reached.
+    """Returns the wall time against which to check whether the linearizable record `state` has expired. The clocks of all
+    nodes have reached that time.
 
-    A member's clock may have been slow, and have been corrected since. `now.slowest_ms` always subtracts that former lag.
-    This function subtracts it only if the expiry was set before the correction, or if fields of a hash expire.
+    A node's clock may have been slow, and have been corrected since. The result allows for that former lag only if the expiry
+    was set before the correction, or if the record is a hash with expiring fields. `now.slowest_ms`, by contrast, always
+    allows for it.
     """
     if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
         return max(now.slowest_ms, agreed_time(expiring.others))
@@ -27,7 +28,7 @@ def certain_ms(now: TurnClock, state: bytes) -> int:
 
 
 def is_due(state: bytes, at_ms: int) -> bool:
-    """Returns whether the state's value, or one of its fields, has expired by `at_ms` without a step having recorded that. It
-    may raise PageUnreadable.
+    """Returns whether the value or a field of the linearizable record `state` has expired by `at_ms`, and still has to be
+    removed by an update. It may raise PageUnreadable.
     """
     return not versions.has_no_expiry(state) and (has_expired(state, at_ms) or needs_agreement(state, at_ms))

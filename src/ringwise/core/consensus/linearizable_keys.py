@@ -45,8 +45,10 @@ class Reads(Protocol):
 
 
 class LinearizableKeys(NodeProtocol):
-    """Serves plain reads and writes of linearizable keys. Each write runs as an *agreed step*: an update under the key's
-    lease, whose change the owners accept by Paxos.
+    """Serves plain reads and writes of linearizable keys.
+
+    Each write runs as an *agreed step*: an update under the key's lease, whose change the owners accept by Paxos. A `sink` is
+    the object that gets the result of an operation.
 
     The coordinators of reads, writes and steps need this object, and it needs them. So the node sets `get` and `run`
     afterwards.
@@ -64,8 +66,8 @@ class LinearizableKeys(NodeProtocol):
         self.write_as(key, step_of(write), level, sink, index, bucket or self._buckets.home)
 
     def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
-        """Repeats an ordinary write as an agreed step, after some owners have stored its `version` and the key has turned out
-        to be linearizable. The step does nothing if the key has seen that version already (V10).
+        """Repeats an ordinary write as an agreed step, because its key has turned out to be linearizable. Some owners have
+        already stored the write as `version`. The step does nothing if the key's history includes that version (V10).
         """
         write = Write(version.value, version.content_type, version.flags, version.expiry_ms)
         step = Step("put_unless_seen", (*write_arguments(write), version.actor, version.counter))
@@ -116,8 +118,10 @@ class LinearizableKeys(NodeProtocol):
             self.get(key, SYNCED, read, index, bucket, about, ordered)
 
     def tries_again(self, slot: int, level: Level, began_ms: float, read: Work) -> bool:
-        """Schedules `read` for another try if there is time left and a majority is up, and returns whether it did. Another
-        try can succeed, because an owner that the read needs may still have been fetching a large collection (V4).
+        """Schedules a read that has timed out for another try, if there is time left and a majority is up. Returns whether it
+        has scheduled `read`.
+
+        Another try can succeed, because an owner may only have been busy fetching a large collection (V4).
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._timeout_ms
@@ -132,8 +136,8 @@ class LinearizableKeys(NodeProtocol):
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
     def settle(self, row_key: bytes, sink: Sink = NULL_SINK) -> None:
-        """Starts an agreed step that converts a linearizable record of release 0.4.0 to the present format, so that its
-        owners become equal. Repair cannot do that (V10).
+        """Starts an agreed step that converts a linearizable record from the format of release 0.4.0 to the present one. All
+        owners then have the same record, which anti-entropy repair cannot achieve in the old format (V10).
         """
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))) is not None:
             self.run(key_of(row_key), Step(MARK), LINEARIZABLE, sink, 0, bucket)

@@ -37,14 +37,18 @@ class PatternWatch:
 
 
 class Phantoms:
-    """The patterns that transactions watch at this node, to learn of keys that appear during their KEYS or SCAN."""
+    """The patterns that transactions watch at this node, to learn of keys that appear during their KEYS or SCAN.
+
+    A *watch* collects the keys that match one pattern, among those that other *steps* (updates, MULTIs or scripts) use.
+    `decision` identifies a transaction: it is the key under which the transaction's commit or abort is stored.
+    """
 
     def __init__(self) -> None:
         self.watches: dict[tuple[bytes, bytes], PatternWatch] = {}  # by the decision of their step, and their pattern
 
     def begin(self, decision: bytes, pattern: bytes, prefix: bytes, in_use: Iterable[bytes], now_ms: float) -> None:
-        """Starts to watch a pattern for the transaction with this `decision` key. The watch first notes the matching keys
-        among `in_use`, which are the row keys of the open steps.
+        """Starts to watch a pattern for a transaction. The watch begins with the matching keys among `in_use`, which are the
+        row keys that unfinished steps use.
         """
         self.watches.setdefault((decision, pattern), PatternWatch(prefix, matcher(pattern), now_ms)).note(in_use)
 
@@ -53,9 +57,10 @@ class Phantoms:
             watch.note(row_keys)
 
     def keeps_back(self, name: bytes, now_ms: float) -> bool:
-        """Returns whether a Paxos step on the group `name` has to wait, because a transaction that runs KEYS or SCAN on the
-        group's bucket keeps finding new keys, and has been given a short time without other steps. The wait only helps that
-        transaction to finish, and correctness does not depend on it.
+        """Returns whether a step on the group of keys `name` has to wait for a transaction's KEYS or SCAN in the same bucket.
+
+        A transaction that keeps finding new keys gets a short time without other steps, so that it can finish. Correctness
+        does not depend on this wait.
         """
         return any(now_ms < each.exclusive_until_ms and name.startswith(each.prefix) for each in self.watches.values())
 
@@ -68,5 +73,5 @@ class Phantoms:
         self.watches = {name: each for name, each in self.watches.items() if name[0] != decision}
 
     def drop_silent(self, silent_ms: float) -> None:
-        """Drops the watches whose coordinators were last heard before the time `silent_ms`."""
+        """Drops the watches of all transactions whose coordinators have sent nothing since the time `silent_ms`."""
         self.watches = {name: each for name, each in self.watches.items() if each.heard_ms >= silent_ms}

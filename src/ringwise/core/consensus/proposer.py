@@ -64,8 +64,10 @@ EarlierRun: TypeAlias = tuple[bytes, bytes, WorkingCopy]
 
 
 class Proposers:
-    """Starts the proposers of a node, which run steps on a group of keys and have the owners agree on them by Paxos. A
-    proposer calls `run` to queue a further step that it needs, or to queue a postponed step again.
+    """Starts the proposers of a node. A *proposer* runs *steps* (updates, MULTIs or scripts) on a group of keys under a
+    lease, and has the owners agree on the changes by Paxos.
+
+    A proposer calls `run` to queue a further step that it needs, or to queue a postponed step again.
     """
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, run: Run, resolve: Resolve) -> None:
@@ -75,10 +77,11 @@ class Proposers:
         self.has_committed = partial(resolve, run)
 
     def start(self, queue: KeyQueue, is_read: bool, then: End, earlier: EarlierRun | None = None) -> None:
-        """Starts a proposer on a fiber for the queue's running steps, and tells `then` how it has ended.
+        """Starts a proposer on a fiber for the queue's running steps. `then` gets the proposer's result.
 
-        `is_read` says that the checksums in the grants count as a read of the key that names the lease. `earlier` is a
-        finished run of the steps, which the proposer takes over.
+        `is_read` says that the key after which the lease is named needs no read, because the owners have sent equal checksums
+        when they granted the lease. If the steps have already been executed once, `earlier` has the key, its record and the
+        resulting working copy. The proposer then continues from there.
         """
         proposer = Proposer(self, queue, is_read)
         if earlier is not None:
@@ -88,12 +91,16 @@ class Proposers:
 
 
 class Proposer:
-    """Runs the current steps (updates, MULTIs or scripts) of one queue, whose lease this node holds, and proposes their
+    """Runs the current *steps* (updates, MULTIs or scripts) of one queue, whose lease this node holds, and proposes their
     changes by Paxos.
 
     A *run* executes the steps on working copies, and has no effect. The owners then compare the keys that the run has used,
     and the steps run again if one differs. A *survey* sorts those keys by what they still need, such as a read or a
     comparison.
+
+    A *read-only check* is a prepare without a ballot, in which the owners only compare checksums. Changes are *pending* if an
+    earlier leaseholder has proposed them, but may not have stored them. A *plain SET* takes no lease. A *large copy* is the
+    result of a command such as COPY, which is sent to the owners before a step stores it under its key.
     """
 
     _agreement: Agreement | None = None
@@ -151,8 +158,8 @@ class Proposer:
     # -- run and prepare
 
     def _run_and_prepare(self) -> Survey:
-        """Runs the steps and has the owners compare their keys, again and again, until the outcomes rest on what a majority
-        has. Returns the survey of the last run's keys.
+        """Repeats runs, comparisons and reads until the last run has used the same records as a majority of the owners has.
+        Returns the survey of that run's keys.
         """
         reads = self.reads
         is_just_confirmed = False
@@ -214,8 +221,10 @@ class Proposer:
         return bool(survey.uncompared) or (survey.has_changed and not survey.unread)
 
     def _note_change(self) -> None:
-        """Counts that a key has changed since the owners compared it. After several changes, or when time is short, it makes
-        plain SETs of the group wait (R20). Otherwise busy keys might never all be unchanged at once.
+        """Counts one more case in which a key has changed after the owners compared it.
+
+        After several such cases, or when time is short, it makes plain SETs of the queue's keys wait (R20). Otherwise a run
+        on busy keys might never find all of them unchanged.
         """
         queue = self._queue
         now = self._shared.now
@@ -234,11 +243,11 @@ class Proposer:
             self._gives_up_ms = inf
 
     def _needs_promise(self, survey: Survey) -> bool:
-        """Returns whether the run needs a prepare, or a further one.
+        """Returns whether the run needs a Paxos prepare, or a further one.
 
-        Steps that use only the key after which the lease is named need none, because the lease is confirmed after their write
-        (R11). They do need one if their write must not merge with a concurrent write, if an earlier step is still open, or if
-        no owner has granted the lease.
+        Steps that use only the key after which the lease is named usually need none, because the owners confirm the lease
+        after the write (R11). Such steps do need a prepare in three cases: their write must not merge with a concurrent
+        write, an earlier step is unfinished, or no owner has granted the lease.
         """
         reads = self.reads
         agreement = self._agreement
@@ -256,10 +265,12 @@ class Proposer:
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
     def _begin_round(self, is_counted: bool) -> bool:
-        """Begins a round of reads or prepares, and returns whether it may go on.
+        """Returns whether another round of reads or prepares may be sent. If `is_counted`, the round counts towards the limit
+        on rounds.
 
-        When time is running out, it refuses the steps that still use unread keys and returns False, so that the other steps
-        run again. Raises Busy if the keys keep changing even though plain SETs wait.
+        When time is running out, it fails the steps that use keys that have not been read yet, or all steps if none does. It
+        then returns False, and any remaining steps run again. Raises Busy if the keys keep changing even though plain SETs
+        are made to wait.
         """
         queue = self._queue
         self._rounds = self._rounds + is_counted
@@ -321,9 +332,9 @@ class Proposer:
         """Returns whether a read-only check could replace the prepare, for steps that have used these keys and changed
         nothing.
 
-        It cannot if a key has expired, may have been evicted, or has versions from other owners, nor if
-        `LeasedKeys.may_check` forbids it. Nor can it for a step that asks whether a large copy was stored, because only a
-        ballot keeps that copy from being stored later (R17).
+        It cannot if a key has expired, may have been evicted, or has versions from other owners. `LeasedKeys.may_check` must
+        allow the check, too. A step that asks whether a large copy was stored always needs a prepare, because only a ballot
+        keeps that copy from being stored later (R17).
         """
         reads = self.reads
         if HAS_PLACED in map(_name_of_step, self._queue.running):
@@ -336,8 +347,8 @@ class Proposer:
         )
 
     def _promise_before_scan(self) -> None:
-        """Gets a majority's promise before a script lists keys, unless there is one. A leaseholder that has lost its lease
-        could otherwise create a key that the scan has passed.
+        """Gets a Paxos promise from a majority before a script lists keys, unless this proposer has one already. Without the
+        promise, an earlier leaseholder could still create a key that the listing has missed.
         """
         if self._agreement is None and self._lease.is_exact:
             self._prepare([], writes=False, may_check=False)
@@ -345,9 +356,10 @@ class Proposer:
     # -- what earlier leaseholders have left
 
     def _drop_if_aborted(self, pending: bytes) -> None:
-        """Drops the `pending` changes of an earlier leaseholder if they are the prepared changes of a transaction that has
-        not committed (R17). It does not wait for that transaction's coordinator, but proposes an abort if there is no
-        decision yet. Raises Busy if the decision cannot be reached.
+        """Discards the `pending` changes if they belong to a two-phase transaction that has not committed (R17).
+
+        If the transaction is still undecided, this proposes an abort instead of waiting for the coordinator. Raises Busy if
+        the owners that keep the decision cannot be reached.
         """
         if (intent := intent_in(pending)) is None:
             return
@@ -358,10 +370,13 @@ class Proposer:
             raise Busy(NOT_DECIDED, Cause.UNDECIDED) from None
 
     def _end_other_lane(self, agreement: Agreement) -> None:
-        """Switches this proposer to the group's other lane, to finish or drop the step that is open there. A group has two
-        lanes of ballots: one for local levels, and one for all owners.
+        """Switches this proposer to the other lane of its group of keys, in order to complete or discard an unfinished step
+        there.
 
-        If no majority of the other lane is up, it raises Busy. At a sloppy level it does nothing instead, and the changes of
+        A *lane* is a series of Paxos ballots. A group has one lane for the consistency levels within a data centre, and one
+        for the levels that count all owners.
+
+        Raises Busy if no majority of the other lane is up. At a sloppy level it does nothing in that case, and the changes of
         the two lanes merge later.
         """
         level = STRONG if agreement.scope == LOCAL else LOCAL_STRONG
@@ -377,8 +392,11 @@ class Proposer:
     # -- accept
 
     def _may_go_on(self, survey: Survey) -> bool:
-        """Returns whether the changes of the last run may be proposed now. If not, it first waits for a large copy (V11) or
-        for a backup's pause (S8), and the caller has to survey the keys again.
+        """Returns whether the changes of the last run may be proposed now.
+
+        If not, the call first waits, and the caller then has to survey the keys again. It waits for a large copy to reach the
+        owners (V11), for the owners to say whether a pending large copy is lost, or for a backup to let writes go on (S8).
+        Raises Busy if this node lacks a pending large copy that is not known to be lost.
         """
         reads = self.reads
         queue = self._queue
@@ -404,8 +422,10 @@ class Proposer:
         return False
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
-        """Collects and returns the changes of the last run. Returns None if the keys have to be surveyed again, because one
-        has changed during a pause, or the write has had to wait for admission.
+        """Collects and returns the changes of the last run.
+
+        Returns None if the keys have to be surveyed again. That happens if a key has changed while the fiber was suspended,
+        or if the node could not take a write at once.
         """
         reads = self.reads
         is_agreed = self._agreement is not None
@@ -439,7 +459,9 @@ class Proposer:
         return self._writes is not None and self._writes.may_take_effect
 
     def _let_go(self, is_stored: bool) -> None:
-        """Frees the keys, the lock on plain SETs and the ballot. `is_stored` says that W owners have the changes."""
+        """Unpins the used keys, lets waiting plain SETs go on, and ends the Paxos ballot. `is_stored` says that W owners have
+        stored the changes.
+        """
         proposed = self._shared.proposals
         for row_key in self._writes.proposed if self._writes else ():
             if row_key in proposed:  # V2: another leaseholder may still store these dots
@@ -472,11 +494,10 @@ class Proposer:
         return Ending(failure, writes.written if writes else b"", undecided, self._agreement is None)
 
     def _put_off(self, last: Waiting, unstaged: Unstaged) -> None:
-        """Postpones the last running step, which needs a large copy that the owners of the target have not received yet
-        (V11).
+        """Postpones the step `last`, because it needs a large copy that the owners have not received yet (V11).
 
-        If that is the step's first copy, the step leaves the queue until the owners have the copy, so that other steps go on.
-        Otherwise it becomes the first step of the next lease.
+        If this is the first copy that the step needs, the step leaves the queue until the owners have the copy. Other steps
+        go on meanwhile. For a further copy, the step goes back to the front of the queue, and runs under the next lease.
         """
         queue = self._queue
         if unstaged.is_first:

@@ -64,10 +64,13 @@ class Survey(Struct, eq=False):
 
 
 class ReadSet(WorkingCopies):
-    """Runs a proposer's steps (updates, MULTIs or scripts), and reads the keys that they use.
+    """Runs the *steps* (updates, MULTIs or scripts) of a Paxos proposer, and reads the keys that they use.
 
     A *run* executes all the steps once on working copies, and has no effect. It is repeated if a key turns out to differ at
     other owners. This object keeps the working copies and the outcomes of the last run, and the keys that any run has used.
+
+    Changes are *pending* if an earlier leaseholder has proposed them, but may not have stored them. A step is *long* if it
+    has had to yield to the event loop because of its running time.
     """
 
     # Python finds only 30 attributes quickly without slots.
@@ -216,8 +219,8 @@ class ReadSet(WorkingCopies):
 
     @property
     def _may_use_linearizable(self) -> bool:
-        """Returns whether this run may open linearizable keys. It may at the linearizable level, and at any level while it
-        finishes pending changes, because those are chosen already or are about to be.
+        """Returns whether this run may use linearizable keys. It may at the linearizable level. A run that applies pending
+        changes may at any level, because Paxos has already chosen those changes, or is about to.
         """
         return self.is_linearizable or bool(self.pending)
 
@@ -270,8 +273,10 @@ class ReadSet(WorkingCopies):
         self.is_outdated = self.is_confirmed = False
 
     def run_on_working_copies(self) -> None:
-        """Runs the queue's running steps in their order, and collects their outcomes. The steps after a long one (B6), or
-        after too many changed bytes, go back into the queue for the next lease.
+        """Runs the queue's running steps in their order, and collects their outcomes.
+
+        It stops early after a long step (B6), after too many changed bytes, or at a step that has to be postponed. The
+        remaining steps go back into the queue for the next lease.
         """
         queue = self._queue
         fiber = current()
@@ -299,16 +304,19 @@ class ReadSet(WorkingCopies):
             self.is_outdated |= self._has_run_abandoned_step()
 
     def _has_run_abandoned_step(self) -> bool:
-        """Returns whether a step that has succeeded in this run has been given up by its client. If the run has waited, such
-        a step may have seen that client's next write, and would take effect after it. So the steps have to run again, and
-        that step is then refused (R22).
+        """Returns whether this run has executed a step whose client has meanwhile given up on it.
+
+        That client may have sent its next write while the run was waiting. The old step would then take effect after that
+        newer write. So the caller repeats the run, which refuses the old step (R22).
         """
         ran = zip(self._queue.running, self.outcomes, strict=False)
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
     def adopt(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
-        """Takes over a run that has happened without a proposer (short_cut.py), so that the steps need not run again. That
-        run has turned this node's `record` of the key into `working_copy`, and has left the outcomes in the steps.
+        """Takes over a run that `ShortCut` has already executed on one key, so that the steps need not run again.
+
+        `record` is this node's record of the key before that run, and `working_copy` is the result. The outcomes are taken
+        from the queue's running steps.
         """
         self._begin_run(working_copy.now_ms)
         self.outcomes = [each.outcome for each in self._queue.running]
@@ -328,8 +336,8 @@ class ReadSet(WorkingCopies):
     def outdate(self, runs_fewer: bool = False) -> None:
         """Notes that the steps have to run again. With `runs_fewer`, the second half of them goes back into the queue.
 
-        The caller sets `runs_fewer` if a key has changed while the run was paused, because that could happen again in every
-        run. With fewer steps, the run either needs no pause, or is down to one long step (B6).
+        The caller sets `runs_fewer` if a key has changed while the run was yielding to the event loop, which could happen in
+        every run. After enough halving, the run either no longer yields, or has only one long step (B6).
         """
         self.is_outdated = True
         if runs_fewer and not self.pending:
@@ -341,18 +349,21 @@ class ReadSet(WorkingCopies):
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
-        """Forgets all keys, and notes that the next run executes no steps, but only ends the step that is open in the group's
-        other lane. The caller has given the lease the level of that lane.
+        """Forgets all keys, and makes the next run execute no steps. That run only serves to end an unfinished step in the
+        other lane.
+
+        A *lane* is a series of Paxos ballots. A group of keys has one for the consistency levels within a data centre, and
+        one for all owners. The caller has already switched the lease to a level of the other lane.
         """
         self._forget_keys()
         self.ends_other_lane = self.is_outdated = True
         self.is_linearizable = self.is_sloppy = self._makes_linearizable = False
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
-        """Runs one step, and returns its outcome or its failure. Returns None if the step has to run again later, at the
-        linearizable level or once the owners have received a large copy that it needs.
+        """Runs one step, and returns its outcome or its failure.
 
-        A step on one key needs no undo, so successive increments or pushes still become one change (B5).
+        Returns None if the step has to run again later. That happens if it needs the linearizable level, or if it copies a
+        large value that the owners have to receive first.
         """
         # hot path
         if waiting.is_abandoned():
@@ -360,6 +371,7 @@ class ReadSet(WorkingCopies):
         try:
             if isinstance(step, WideStep):
                 return self._run_wide(step)
+            # B5: a step on one key needs no undo, so successive increments or pushes still become one change.
             working_copy = self.open(waiting.key, not step.only_reads)
             before = working_copy.whole() if self._makes_linearizable or step.name != COMMANDS else b""
             outcome = step.run(working_copy) or (before, working_copy.whole())
@@ -407,7 +419,9 @@ class ReadSet(WorkingCopies):
     # -- after a run
 
     def survey(self, is_agreed: bool) -> Survey:
-        """Returns the keys of the last run, sorted by what they still need. `is_agreed` says that a ballot is under way."""
+        """Returns the keys of the last run, grouped by what they still need: a read, a comparison of checksums, or a write of
+        their old record to more owners. `is_agreed` says that a Paxos ballot is under way.
+        """
         # hot path
         if len(self.working_copies) > PACED_AT_ONCE and not is_in_slices():
             return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
@@ -439,8 +453,8 @@ class ReadSet(WorkingCopies):
         return all(self._still_counts(used_key, find(used_key.slot, used_key.row_key)) for used_key in changed)
 
     def note_expiries(self) -> None:
-        """Marks the run as outdated if its changes would bring back a key or a field that has expired since it began. A GET
-        does not wait for the steps, so it may have seen that expiry.
+        """Marks the run for repetition if its changes would bring back a key or a field that has expired since the run began.
+        A concurrent GET does not wait for the steps, so it may already have reported that key or field as gone.
         """
         if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
             self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
@@ -454,8 +468,8 @@ class ReadSet(WorkingCopies):
     def _still_counts(self, used_key: UsedKey, record: bytes | None) -> bool:
         """Returns whether the last run is still valid for a key whose record at this node is now `record`.
 
-        It is if the record is unchanged. If the run has used very many keys, it would never find all of them unchanged. So it
-        then stays valid for a changed key that it has only read, and the SET that has changed the key counts as later than
+        The run is valid if the record is unchanged. A run with very many keys is also valid if it has only read this key,
+        because such a run would never find all its keys unchanged. The SET that has changed the key then counts as later than
         the steps (R11).
         """
         working_copy = self.working_copies[used_key.key]
@@ -500,8 +514,11 @@ class ReadSet(WorkingCopies):
         self.wait_for_all()
 
     def _asks_all_first(self, used_key: UsedKey) -> bool:
-        """Returns whether the first read of a key should go to all owners, as it does in a bucket that evicts while all are
-        up. A read of fewer owners could spread an old copy whose successor the others have evicted (S7).
+        """Returns whether the first read of a key should go to all its owners.
+
+        It should if the bucket evicts keys, and the steps use a majority but are not linearizable. All owners must be up and
+        in this data centre, and the slot must not be moving. A read of fewer owners could spread an old value whose successor
+        the other owners have evicted (S7).
         """
         if (
             not (used_key.bucket.evicts and self._queue.lease.is_exact and used_key.all_answered is None)
@@ -573,8 +590,8 @@ class ReadSet(WorkingCopies):
             self._all_ended.set()
 
     def let_go(self) -> None:
-        """Unpins the used keys, and drops the references to them and to the proposer. Both refer back to this object, so
-        otherwise only the garbage collector could free them.
+        """Unpins the used keys, and drops the references to them and to the proposer. The keys and the proposer refer back to
+        this object, so otherwise only the garbage collector could free them.
         """
         self._forget_keys()
         self.failure = None

@@ -49,12 +49,14 @@ _Notices: TypeAlias = defaultdict[NodeId, list[_Notice]]  # by owner
 
 
 class Settling(NodeProtocol):
-    """Cleans up the Paxos state that steps (updates, MULTIs or scripts) have left on idle groups of keys at this owner.
+    """Cleans up the Paxos state that *steps* (updates, MULTIs or scripts) have left on idle groups of keys at this owner.
 
     A step is *open* from its prepare until it is *settled*, which means that a majority has stored its changes as ordinary
-    records. This class ends an open step by calling `finish`, which runs an empty step on the group of a key, and later
-    forgets the settled ballots. Its jobs send only ballots and no records, so tombstone collection need not wait for them
-    (V8).
+    records. Changes that are accepted but not yet settled are *pending*. A *vote* is what this owner has promised and
+    accepted in one *lane*, which is one of a group's two series of ballots.
+
+    This class ends an open step by calling `finish`, which runs an empty step on the group of a key. It later forgets the
+    settled ballots. Its jobs send only ballots and no records, so tombstone collection need not wait for them (V8).
     """
 
     def __init__(
@@ -76,11 +78,11 @@ class Settling(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether all changes that this node has pending or in the rows of its votes are younger than a request
-        timeout.
+        """Returns whether all changes in this node's votes are younger than a request timeout.
 
-        Tombstones are not collected otherwise, because a change that is finished later may bring back an old value (V8).
-        Settled changes in a row count too, because a restart makes them pending again.
+        Tombstones are collected only while this is True, because an older change that is completed later may bring back a
+        deleted value (V8). Settled changes count too as long as the log still has them, because a restart makes them pending
+        again.
         """
         acceptor = self._acceptor
         since_ms = self._now.now_ms - self._config.request_timeout_ms
@@ -109,9 +111,11 @@ class Settling(NodeProtocol):
         return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms)
 
     def _check_joint_votes(self) -> bool:
-        """Forgets the joint votes that were settled long enough ago, and splits one that has been open and idle for a request
-        timeout into a vote for each group. Returns whether more work may be left. A joint vote is one vote that covers
-        several groups of a transaction.
+        """Cleans up *joint votes*, each of which covers several groups of a transaction. Returns whether more work may be
+        left.
+
+        It forgets those that were settled long enough ago. If one has been open and idle for a request timeout, it is split
+        into a vote for each group.
         """
         acceptor = self._acceptor
         now_ms = self._now.now_ms
@@ -127,8 +131,8 @@ class Settling(NodeProtocol):
         return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
-        """Logs some old votes again without their settled changes, even in groups that are never idle. Returns whether more
-        such votes may be left.
+        """Rewrites some old votes in the log, leaving out the changes that are settled. This also covers groups that are
+        never idle. Returns whether more such votes may be left.
         """
         acceptor = self._acceptor
         old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
@@ -142,8 +146,10 @@ class Settling(NodeProtocol):
         return CHECKED_MAX in (len(lanes), len(joint))
 
     def _check_some(self) -> bool:
-        """Checks the next groups in turn. It forgets a settled group, runs an empty step on an idle one that is still open,
-        or tells the other owners that its step is settled. Returns whether more groups should be checked at once.
+        """Cleans up the next batch of groups, and returns whether another batch should follow at once.
+
+        An idle group with an open step gets an empty step, which ends the open one. A settled group is forgotten. If the
+        other owners must first hear that the group is settled, they are told instead.
         """
         acceptor = self._acceptor
         blocked = 0
@@ -184,8 +190,8 @@ class Settling(NodeProtocol):
             self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: _Notices) -> bool:
-        """Adds to `notices`, for each other owner of the group in this data centre, that the group's step is settled. Returns
-        False, and adds nothing, if one of those owners is down.
+        """Adds a message to `notices` for each other owner of the group in this data centre. The message says that the
+        group's step is settled. Returns True, or False without adding anything if one of those owners is down.
         """
         self._acceptor.shrink(group)
         replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
@@ -220,8 +226,10 @@ class Settling(NodeProtocol):
 
     def holds_up(self, peer: NodeId) -> bool:
         """Returns whether this node must still refuse to list its keys for a peer that wants to repair or copy them (T4).
-        That holds while leases or steps from before a change of owners are open here, or while the peer is a new owner that
-        lacks this node's ballots. In the second case, it starts to send them.
+
+        It must refuse while it has leases or open steps from before the last change of owners. It must also refuse while the
+        peer is a new owner that has not received this node's settled ballots. In that case, the call starts to send those
+        ballots.
         """
         acceptor = self._acceptor
         topology = self._topology
@@ -251,11 +259,11 @@ class Settling(NodeProtocol):
         return bool(untold)
 
     def _can_end(self, group: GroupVotes) -> bool:
-        """Returns whether the group's owners that are still members form a majority, which an open step needs in order to
-        end.
+        """Returns whether a majority of the group's owners are still members of the cluster. An open step can be settled only
+        then.
 
-        If not, a new owner has to copy the slot first. The first majority with that owner includes all survivors, so it finds
-        the step.
+        If they are not, a new owner has to copy the slot first. The open step is not lost meanwhile, because the first
+        majority with the new owner includes all remaining owners.
         """
         topology = self._topology
         replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
@@ -273,8 +281,10 @@ class Settling(NodeProtocol):
                 return
 
     def _next_to_hand_over(self, ballots: dict[bytes, bytes]) -> list[SettledStep]:
-        """Returns the next batch of settled steps for a new owner. `ballots` has, by lane, the ballot that must be settled
-        first. Lanes that this node has forgotten are removed from `ballots`.
+        """Returns the next batch of settled steps to send to a new owner.
+
+        `ballots` maps each lane to a ballot. A lane is included only once that ballot is settled. Lanes that this node has
+        forgotten are removed from `ballots`.
         """
         steps = []
         for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):

@@ -19,8 +19,8 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
-    """Returns whether the running steps may have to wait, and so need a fiber. Brief steps on a small record do without,
-    because starting a fiber costs a twelfth of an INCR.
+    """Returns whether the queue's running operations may have to wait, and so need a fiber. Quick operations on a small
+    record run without one, because starting a fiber would add a twelfth to the cost of an INCR.
     """
     # hot path
     for each in queue.running:
@@ -30,15 +30,18 @@ def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
 
 
 class ShortCut(NodeProtocol):
-    """Runs steps on one key directly, and hands them to a proposer if that is not enough."""
+    """Runs *steps* (updates, MULTIs or scripts) directly on one key. If that is not enough, it hands them to a *proposer*
+    (proposer.py), which can use several keys and runs the full Paxos protocol.
+    """
 
     def __init__(self, shared: SharedState, proposers: Proposers) -> None:
         super().__init__(shared)
         self._proposers = proposers
 
     def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber | None) -> bytes | None:
-        """Runs the queue's running steps on one working copy, and stores each step's outcome or failure in the step. Returns
-        the resulting record, or None if the steps need a proposer, as they do for another key of the group.
+        """Runs the queue's running steps on one working copy, and stores each step's outcome or failure in the step.
+
+        Returns the resulting record, or None if the steps need a proposer, for example because they use a second key.
         """
         # hot path
         record = working_copy.whole()

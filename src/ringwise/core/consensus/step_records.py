@@ -18,17 +18,15 @@ CHANGE_BYTES_MAX = 32 * 1024  # the largest change that shares a frame with othe
 
 
 def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
-    """Returns the record to store for a step that has turned `before` into `after`. If this node's record has changed to
-    `local` meanwhile, the two are merged. It may raise PageUnreadable.
+    """Returns the record to store after an update has turned `before` into `after`. If this node's record has meanwhile
+    changed to `local`, the result merges `local` and `after`. It may raise PageUnreadable.
     """
     state = after if is_same_record(local, before) else versions.merge(local, after)
     return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state, local)
 
 
 def is_same_record(record: bytes | None, other: bytes) -> bool:
-    """Returns whether `record` is unchanged from `other`. None stands for a record that is not in memory, and counts as
-    unchanged.
-    """
+    """Returns whether `record` is the same as `other`. A `record` of None is not in memory, and counts as the same."""
     return record is None or record is other or (type(record) is bytes and record == other)
 
 
@@ -37,8 +35,8 @@ def exists(record: bytes, wall_ms: int) -> bool:
 
 
 def small_row(leased_key: LeasedKey, after: bytes) -> Row | None:
-    """Returns the row that carries a key's change to the other owners, or None if the change is too large to share a frame.
-    It may raise PageUnreadable.
+    """Returns the row to send to the other owners, so that they change the key's record to `after`. Returns None if the
+    change is too large to share a message with other changes. It may raise PageUnreadable.
     """
     # hot path
     base = leased_key.record[:CHECKSUM_BYTES]
@@ -53,8 +51,8 @@ def small_row(leased_key: LeasedKey, after: bytes) -> Row | None:
 
 
 def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
-    """Returns the row that carries the change from `record` to `after`, of any size, to owners that have `record`. It may
-    pause, and may raise PageUnreadable.
+    """Returns the row to send to owners that have `record`, so that they change it to `after`. The change may have any size.
+    The call may suspend its fiber, and may raise PageUnreadable.
     """
     # hot path
     if type(after) is bytes:
@@ -65,18 +63,21 @@ def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
 
 
 def encode_if_whole(record: bytes, after: bytes) -> None:
-    """Encodes a large collection ahead of its write if `after` has to be sent whole. The collection caches the bytes, because
-    encoding may pause here, and the write cannot.
+    """Encodes `after` in advance if it is a large collection that has to be sent whole, and not as a change of `record`.
+
+    The collection caches the bytes for the later write. Encoding can yield to the event loop here, which it could not do
+    during the write.
     """
     if isinstance(after, IndexedCollection) and size_of_change(record, after) == size_of(after) >= LARGE_BYTES:
         after.encoded(may_pause=True)
 
 
 def first_expiry_ms(life: Lifetime) -> int:
-    """Returns the earliest time at which the key or one of its fields expires, or NEVER. After that time, even a step that
-    only reads needs a Paxos ballot. An earlier leaseholder may have extended the expiry in time, and only a ballot keeps that
-    change from taking effect after the read.
+    """Returns the earliest time at which a key with this lifetime, or one of its fields, expires. Returns NEVER if nothing
+    expires.
     """
+    # After this time, even a step that only reads needs a Paxos ballot. An earlier leaseholder may have extended the expiry
+    # in time, and only a ballot keeps that change from taking effect after the read.
     return min(life.ends_ms or NEVER, life.fields_ms)
 
 

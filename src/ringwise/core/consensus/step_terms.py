@@ -14,14 +14,16 @@ from ringwise.core.sink import Sink
 
 
 class StepTerms(NodeProtocol):
-    """Decides the level and the deadline of a step."""
+    """Decides the consistency level and the deadline of a *step*, which is an update, a MULTI or a script."""
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
         self._linearizable = linearizable
 
     def shown(self, step: Step, sink: Sink) -> Sink:
-        """Returns the sink, wrapped if necessary, so that it gets the records of a linearizable key as a client may see them."""
+        """Returns `sink`, the receiver of the step's result, in a wrapper that converts linearizable records to what a client
+        may see. Returns `sink` itself if it is wrapped already, or if the step yields replies instead of records.
+        """
         return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
 
     def make_linearizable(self, waiting: Waiting, bucket: Bucket, converts_keys: bool = False) -> None:
@@ -46,8 +48,10 @@ class StepTerms(NodeProtocol):
         return self.deadline_ms(slot, waiting) <= self._now.now_ms
 
     def deadline_ms(self, slot: int, waiting: Waiting) -> float:
-        """Returns the time at which a step that still waits is refused. That is later on a slow node (B3), behind a long step
-        (B6), and after a wait for another leaseholder.
+        """Returns the time at which a step is refused if it is still waiting.
+
+        The deadline is extended if this node is slow (B3), if a long-running step has occupied the slot (B6), or if the step
+        has waited for another node's lease.
         """
         timeout_ms = self._timeout_ms
         since_ms = self._long_steps.since_ms(slot, waiting.arrived_ms)

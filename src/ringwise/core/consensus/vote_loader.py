@@ -56,9 +56,11 @@ class VoteLoader(NodeProtocol):
             self._has_begun = False
 
     def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """Reads the rows of the votes among the listed `names`. None means that the listing has failed, and the next `load`
-        tries again. After LOAD_TRIES_MAX tries, loading goes on without them, and the condition `hints_unreadable` reports
-        the slot.
+        """Takes one page of row names that the store has listed, and reads the votes among those rows. The next page begins
+        at `upto`.
+
+        `names` is None if the listing has failed, and the next `load` then tries again. After LOAD_TRIES_MAX failures,
+        loading goes on without the unlisted votes. The health condition `hints_unreadable` reports that loss.
         """
         if names is None and self._tries < LOAD_TRIES_MAX:
             self._has_begun = False
@@ -68,8 +70,10 @@ class VoteLoader(NodeProtocol):
         self._read(lanes, self._end if names is None else upto)
 
     def _read(self, lanes: list[bytes], upto: int, is_fetched: bool = False) -> None:
-        """Restores the votes of these lanes from their rows, and then lists the next rows from the position `upto`. A damaged
-        row counts as lost, as after a power cut, and the scrub reports it (S4).
+        """Reads the stored vote of each of these lanes, and passes it to `restore`. It then asks the store for the next page
+        of row names, which begins at `upto`.
+
+        A damaged vote is skipped, as if a power cut had lost it. The background check of the disk reports the damage (S4).
         """
         while lanes:
             row = self._store.find(self._slot, row_key := row_key_of(lanes[-1]))

@@ -52,7 +52,7 @@ SETTLED, PROMISED, ACCEPTED = Standing
 
 class GroupVotes(Struct, eq=False, gc=False):
     """What an owner has promised and accepted in one lane of a group of keys. A *lane* is a series of Paxos ballots: a group
-    has one for local levels, and one for all owners.
+    has one for the consistency levels within a data centre, and one for all owners.
     """
 
     name: bytes  # its row key
@@ -82,7 +82,9 @@ class GroupVotes(Struct, eq=False, gc=False):
 
     @property
     def is_open(self) -> bool:
-        """Returns whether a leaseholder has begun a step in this lane, and this owner has not heard that it is settled."""
+        """Returns whether a leaseholder has begun a ballot in this lane, and this owner has not yet heard that the ballot is
+        finished.
+        """
         return self.asked > self.settled
 
     @property
@@ -99,7 +101,7 @@ def other_scope(scope: int) -> int:
 
 
 def flagged_in(changes: bytes) -> Iterable[bytes]:
-    """Returns the row keys of the linearizable records in an encoded chunk of changes."""
+    """Decodes a list of changed records, and returns the row keys of the linearizable ones."""
     chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
     return compress(chunk.row_keys, map(is_linearizable, chunk.records))
 
@@ -110,12 +112,14 @@ class _AllNames:
 
 
 class VoteTable(NodeProtocol):
-    """The part of `StepAcceptor` that remembers and logs its Paxos promises and accepts, for each group of keys.
+    """The part of `StepAcceptor` that remembers and logs its Paxos promises and accepts, its *votes*, for each group of keys.
 
     A *step* is an update, a MULTI or a script. It is *open* from its prepare until it is *settled*, which means that a
-    majority has stored its changes as ordinary records. Changes that are accepted but not yet settled are *pending*. A group
-    has two *lanes* of ballots: one for local levels, and one for all owners. A *joint vote* covers several groups of a
-    transaction, and the *intents* of a transaction are its prepared changes.
+    majority has stored its changes as ordinary records. Changes that are accepted but not yet settled are *pending*.
+
+    A group has two *lanes* of ballots: one for the consistency levels within a data centre (the scope LOCAL), and one for all
+    owners (EVERYWHERE). The votes of a lane are logged in one *row*. A *joint vote* covers several groups of a transaction,
+    and the *intents* of a transaction are its prepared changes.
     """
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
@@ -286,9 +290,11 @@ class VoteTable(NodeProtocol):
     # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
-        """Returns whether this node could promise the ballot for a group, and would have nothing to report. The group must
-        have no open step, and no votes in its lane for local levels. If `settled` is given, this node must not have accepted
-        a later ballot than that.
+        """Returns whether this node could promise the ballot for a group, and would have no earlier step to report with the
+        promise.
+
+        The group must have no open step, and no votes in its LOCAL lane. If the ballot `settled` is given, this node must not
+        have accepted a later one.
         """
         # hot path
         if name in self.granter.open_groups or name + LOCAL_LANE in self.groups:
@@ -298,8 +304,11 @@ class VoteTable(NodeProtocol):
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool:
-        """Promises a ballot that came with a request for a lease, and returns True, unless the group or the log needs a full
-        prepare. `row_key` names the key that the steps will use. The promise may be sent only through `after_log`.
+        """Promises a ballot that came with a request for a lease, and returns True.
+
+        Returns False if the leaseholder has to send a separate prepare, because `is_calm` is False or the log cannot be
+        written now. `row_key` names the key that the steps will use. The caller must use `after_log` to send the promise only
+        after it is logged.
         """
         # hot path
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
@@ -356,8 +365,8 @@ class VoteTable(NodeProtocol):
         return group
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
-        """Closes the open step of a ballot that was promised with a grant, because its leaseholder has proposed nothing under
-        it, and never will.
+        """Takes back a ballot that this node has promised when it granted a lease, so that no step stays open under that
+        ballot. The caller knows that the leaseholder has proposed nothing under the ballot, and never will.
         """
         if (group := self.votes_on(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
@@ -366,8 +375,11 @@ class VoteTable(NodeProtocol):
     def accept_row(
         self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
     ) -> None:
-        """Accepts and logs the change of one key under a ballot, with the row of its `receipt` if it has one. The caller has
-        checked that no greater ballot is promised.
+        """Accepts and logs `row`, the change of one key, under a ballot. The caller has checked that no greater ballot is
+        promised.
+
+        A `receipt` is accepted together with the change. It stores the reply of a step that another node has forwarded, so
+        that a retry does not run the step twice.
         """
         # hot path
         slot, row_key, base, record = row
@@ -404,8 +416,10 @@ class VoteTable(NodeProtocol):
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """Accepts and logs a transaction's intents for all these groups in one joint vote. With more than three owners, each
-        group gets its own vote instead, because the owners must acknowledge the end of each group's step.
+        """Accepts and logs a transaction's intents for all these groups in one joint vote.
+
+        If a group has more than three owners, each group gets its own vote instead. The other owners must then acknowledge
+        that a step is settled, and that is tracked for each group separately.
         """
         # hot path
         if (vote := self.promise_all(proposal, groups)).is_accepted:
@@ -419,8 +433,10 @@ class VoteTable(NodeProtocol):
             self.phantoms.note(vote.row_keys())
 
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
-        """Settles the step of a joint vote in all its groups. `may_lack` says that this node may not have stored the changes
-        yet, so that its readers still have to allow for them (R21).
+        """Settles the step of a joint vote in all its groups.
+
+        `may_lack` says that this node may not have stored the changes yet. Reads at this node then still wait for those
+        changes, for up to a request timeout (R21).
         """
         # hot path
         pending = self._pending_groups
@@ -437,8 +453,8 @@ class VoteTable(NodeProtocol):
         self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
 
     def forget_all(self, vote: JointVote) -> None:
-        """Forgets a settled joint vote. A group that is leased, or in a read-only check, keeps the ballot as a vote of its
-        own.
+        """Forgets a settled joint vote. A group keeps the vote's ballot in a vote of its own if the group is leased, or if
+        this node is comparing the group's checksums for a read.
         """
         # hot path
         for name in sorted((vote.groups.keys() & self.being_checked) | (vote.groups.keys() & self.granter.names)):
@@ -464,7 +480,9 @@ class VoteTable(NodeProtocol):
         self.joint.drop(vote)
 
     def _separate(self, name: bytes) -> None:
-        """Moves a group out of any joint vote, so that `groups` has all that this node knows of the group."""
+        """Gives a group a vote of its own if a joint vote covers it. Afterwards, `self.groups` has all that this node knows
+        of the group.
+        """
         self._copy_settled(name)
         if (vote := self.joint.open.get(name)) is not None:
             self.take_apart(vote)

@@ -53,9 +53,11 @@ class _Question:
 class WriteBarriers(NodeProtocol):
     """Sends the write barriers of this node, and answers those of others.
 
-    By a write barrier, which precedes an update, the other owners confirm that this node has all their earlier plain SETs in
-    some slots, and that their later ones will get greater stamps (R11). `floors` has, by slot, the stamp that forwarded
-    writes therefore have to exceed.
+    A *write barrier* is a request that precedes an update. In its answer, an owner confirms that the asking node has all that
+    owner's earlier plain SETs in some slots. The owner also promises that its later SETs will get greater timestamps (R11).
+    `floors` has, by slot, the timestamp that forwarded writes therefore have to exceed.
+
+    All updates of one *turn*, which is one pass of the event loop, share a barrier.
     """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
@@ -73,8 +75,10 @@ class WriteBarriers(NodeProtocol):
         self._turn.on(turn_end.BARRIER_REPLIES, self.answer)
 
     def join(self, slot: int, level: Level, bucket: Bucket) -> WriteBarrier | None:
-        """Adds the slot to this turn's write barrier and returns that barrier, or returns None if a step at this level needs
-        none. A grouped bucket never does, because a SET is a step there.
+        """Adds the slot to this turn's write barrier, and returns that barrier.
+
+        Returns None if an update at this consistency level needs no barrier. A bucket whose keys form a single group never
+        needs one, because even its SETs take the lease.
         """
         topology = self._topology
         is_needed = level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy or level.is_raised
@@ -89,7 +93,7 @@ class WriteBarriers(NodeProtocol):
         return self.open
 
     def send(self) -> None:
-        """Gives this turn's write barrier its stamp, and sends it to the owners. It runs at the end of the turn."""
+        """Gives this turn's write barrier its timestamp, and sends the barrier to the owners. It runs at the end of the turn."""
         barrier = self.open
         assert barrier is not None
         self.open = None
@@ -113,7 +117,7 @@ class WriteBarriers(NodeProtocol):
         """Ends a barrier and calls its waiters, if each owner has answered or has been silent for too long. Returns when to
         check again, or infinity if the barrier has ended.
 
-        The writes of a silent owner and the update are ordered by their stamps (V5).
+        If an owner stays silent, timestamps alone decide whether its SETs come before or after the update (V5).
         """
         for owner in sorted(barrier.missing):
             if self._now.now_ms < (due_ms := self._silent_ms.get(owner, barrier.started_ms) + self._hedge_ms([owner])):
@@ -133,9 +137,11 @@ class WriteBarriers(NodeProtocol):
         self._timer.wake()
 
     def _switch(self) -> float:
-        """Turns write barriers on or off, and returns when to check again. They are on with several data centres, and while a
-        member is down. They stay on for `update_lag_ms` after all members are back, because an update's stamp lags that far
-        behind the clock, and could lie below a write from the outage.
+        """Turns write barriers on or off, and returns when to check again.
+
+        Barriers are on if the cluster has several data centres, and while a node is down. They stay on for `update_lag_ms`
+        after all nodes are back. An update's timestamp lags that far behind the clock, so without a barrier the update could
+        lose to a write from the outage.
         """
         topology = self._topology
         now_ms = self._now.now_ms
@@ -153,7 +159,7 @@ class WriteBarriers(NodeProtocol):
         self._turn.asked |= turn_end.BARRIER_REPLIES
 
     def answer(self) -> None:
-        """Answers the barriers of other nodes that have acknowledged this node's earlier writes. It runs at the end of a
+        """Answers each waiting barrier whose sender has acknowledged this node's earlier writes. It runs at the end of a
         turn, when the turn's writes have been sent.
         """
         self.questions = [each for each in self.questions if not self._answer(each)]

@@ -22,8 +22,10 @@ from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
 
 
 class WriteSet:
-    """The changes that the last run of a proposer's steps has made to its working copies. They are first encoded for the
-    Paxos accept, and then written as ordinary records. The methods may wait, and raise a Failure.
+    """The changes that *steps* (updates, MULTIs or scripts) have made to the working copies of their keys.
+
+    The changes are first encoded for the Paxos accept, and then written as ordinary records. They are *chosen* once a
+    majority has accepted them. The methods may suspend their fiber, and may raise a Failure.
     """
 
     may_take_effect = False  # So a failure leaves the outcome unknown.
@@ -42,8 +44,8 @@ class WriteSet:
         self.is_alike = True  # The other owners can store the chunk at once.
 
     def gather(self, used: list[UsedKey], is_agreed: bool) -> None:
-        """Collects the records that the last run has left for these keys. If `is_agreed`, it also encodes their changes into
-        `chunk` for the accept. It may pause.
+        """Collects the new records of these keys from their working copies. `is_agreed` says that the steps use Paxos. The
+        changes are then also encoded for the accept, into `self.chunk`.
         """
         reads = self._reads
         rows = []
@@ -71,8 +73,11 @@ class WriteSet:
         return key.slot, key.row_key, base, sent
 
     def is_admitted(self) -> bool:
-        """Returns True if the changes could be written now, or False after it has had to wait. Raises the Failure with which
-        the write would be refused, because after the accept it is too late to refuse.
+        """Returns True if this node could write the changes now. If the node is too busy, the call waits and then returns
+        False.
+
+        Raises a Failure if the write would be refused. The caller checks this before the accept, because accepted changes can
+        no longer be refused.
         """
         if not self._changed:
             return True
@@ -85,8 +90,8 @@ class WriteSet:
         return is_admitted
 
     def undecided(self) -> Undecided | None:
-        """Returns the first proposed change, by which an inquiry can learn the outcome after the accept or the write has
-        failed. Returns None if these steps have proposed nothing.
+        """Returns the first proposed change, or None if the steps have proposed nothing. If the accept or the write has
+        failed, an `Inquiry` looks for that change to learn whether the steps have taken effect.
         """
         if not self.proposed:
             return None
@@ -116,7 +121,8 @@ class WriteSet:
     def store(self, stored_at: NodeId) -> None:
         """Writes the changes to W owners, and waits for that. `stored_at` is an owner that has them already, or b"".
 
-        Chosen changes stay pending until all are stored, so very many of them can be spread over several turns.
+        If very many changes are chosen, they are written in portions. That is safe, because the owners keep the accepted
+        changes until all are stored.
         """
         queue = self._queue
         left = self._afters

@@ -73,7 +73,11 @@ class HasDots(Protocol):
 
 
 class Progress(msgspec.Struct, frozen=True, gc=False):
-    """Says which changes a state contains: all changes whose dots are in its vector or cloud, except the missing ones.
+    """Says which changes a state of a key contains: all changes whose dots are in `vector` or `cloud`, except the missing
+    ones.
+
+    A *dot* is the id of a change: its writer and a counter. `vector` is a version vector, and `cloud` has the dots that lie
+    beyond a gap in a writer's counters.
 
     A change is *missing* if the state has seen its dot, but lacks some of its effects. That happens if a later change that
     replaces it, or an answer about a single member, arrived first (V3).
@@ -116,7 +120,11 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
 
 
 class DotSet:
-    """Is a mutable set of dots, kept as a version vector and a cloud of the dots beyond gaps."""
+    """Is a mutable set of dots. A *dot* is the id of a version: its writer, called the *actor*, and a counter.
+
+    The version vector `vector` stands for each actor's dots from 1 up to the first gap. The set `cloud` has the dots beyond a
+    gap.
+    """
 
     __slots__ = ("cloud", "vector")
 
@@ -178,7 +186,7 @@ class DotSet:
         return counters
 
     def lists(self) -> tuple[list[Dot], list[Dot]]:
-        """Returns the vector and the cloud as sorted lists, which is their form in records and contexts."""
+        """Returns the vector and the cloud as sorted lists, as records and causal contexts store them."""
         return sorted(self.vector.items()), sorted(self.cloud)
 
     def _compact(self) -> None:

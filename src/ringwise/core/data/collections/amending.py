@@ -43,10 +43,11 @@ class Amendment(Struct, array_like=True, frozen=True):
 
 
 def can_amend(earlier: Source, source: Source) -> bool:
-    """Returns whether a copy that was built from `earlier` can be updated to `source` by sending only the rows that differ.
+    """Returns whether a copy of the collection state `earlier` can be updated to the later state `source` by sending only the
+    members that differ.
 
-    Equal rows must mean the same in both states. So both need the same type, and the same cut, the stamp before which
-    increments do not count. The source must also not have been replaced entirely.
+    Equal members must mean the same in both states. So the states need the same type, and the same `cut`, which is the
+    timestamp before which increments do not count. The collection must also not have been replaced entirely in between.
     """
     state = as_indexed(source.record)
     is_continued = state is not None and state.totals.oldest_stamp <= max_stamp(earlier.record)
@@ -56,11 +57,11 @@ def can_amend(earlier: Source, source: Source) -> bool:
 def amend(
     earlier: Source, vector: Mapping[bytes, int], source: Source, actor: bytes, stamp: int
 ) -> Generator[Amendment, object, None]:
-    """Yields the changed rows, in portions, that turn a copy of `earlier` into a copy of `source`, a later state of the same
+    """Yields, in portions, the changes that turn a copy of `earlier` into a copy of `source`, a later state of the same
     collection.
 
-    `vector` is the version vector of the earlier copy. The new rows get dots of `actor`, and `stamp`. Raises PageUnreadable
-    if a page cannot be read.
+    `vector` is the version vector of the earlier copy. The new versions get `actor` as their writer, and the timestamp
+    `stamp`. Raises PageUnreadable if a page cannot be read.
     """
     tree = source.rows
     summaries = source.summary_keys()
@@ -85,7 +86,11 @@ def amend(
 
 
 def amended(body: Growing, actor: bytes, amendment: Amendment) -> Growing:
-    """Returns the staged copy `body` with the rows of an amendment applied. Raises PageUnreadable if a page cannot be read."""
+    """Returns `body` with the changed members of `amendment` applied. `body` is a copy of a large collection that an owner
+    has received, but has not yet stored under its key. `actor` is the writer of the new versions.
+
+    Raises PageUnreadable if a page cannot be read.
+    """
     rows, removed, derived = body.trees
     new = {key[rows.hash_bytes :]: row for key, row in amendment.rows.items()}
     rows, old = rows.with_rows(new)

@@ -19,7 +19,11 @@ from ringwise.core.data.collections.rows import Row, Rows
 
 
 def bodies_of(state: IndexedCollection) -> Sequence[IndexedCollection]:
-    """Returns one collection for each type of the key's members, each without a context and without the other versions."""
+    """Splits a collection by the types of its members, and returns one collection for each type. A key can have several types
+    after concurrent writes.
+
+    The results have no causal context. They also lack the versions that belong to no member, such as the key's expiry.
+    """
     if state.bodies or not state.rows.size:
         return state.bodies
     totals = state.totals.after((), state.others)
@@ -27,8 +31,8 @@ def bodies_of(state: IndexedCollection) -> Sequence[IndexedCollection]:
 
 
 def with_types(state: IndexedCollection, roles: Container[str]) -> bytes:
-    """Returns the record with only the members of the content types `roles`. The dots of the other members stay seen. This
-    reads no page.
+    """Returns the collection's record with only the members whose content types are in `roles`. The causal context stays the
+    same, so the other members count as removed. This reads no page.
     """
     if all(role in roles for role in state.by_type):
         return state

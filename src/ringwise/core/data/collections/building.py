@@ -64,8 +64,8 @@ class Source(ABC):
     @property
     @abstractmethod
     def rows(self) -> Tree:
-        """Returns the tree of the source's rows, without the versions that a deletion or expiry of the key has ended. Only a
-        worker thread may call it.
+        """Returns the tree of the source's rows. It leaves out the versions that were removed when the whole key was deleted
+        or expired. Only a worker thread may call it.
         """
 
     @abstractmethod
@@ -110,7 +110,7 @@ class LeafShape(NamedTuple):
 
 
 class CollectionChunk(Struct, array_like=True, frozen=True):
-    """Carries the next entries of one tree of a large copy to an owner. It may have no entries."""
+    """Carries the next entries of one B+tree to an owner, while a large collection is being copied. It may have no entries."""
 
     tree: int = ROWS
     keys: list[bytes] = []
@@ -128,7 +128,9 @@ class CollectionChunk(Struct, array_like=True, frozen=True):
         return self.totals is not None
 
     def leaves(self) -> list[Leaf]:
-        """Returns the chunk's entries as new leaves of a tree, divided as the sender has divided them if it has said how."""
+        """Returns the chunk's entries as new leaves of a B+tree. If the sender has included the sizes of its own leaves
+        (`shapes`), the new leaves get the same sizes.
+        """
         if not self.shapes:
             return divided(leaf_of(self.keys, self.values))
         leaves = []
@@ -144,11 +146,14 @@ Building: TypeAlias = Generator[CollectionChunk | Tree, Any, None]  # for a tree
 
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
-    """Builds the trees of a new collection, and yields them chunk by chunk, each after a few milliseconds of work.
+    """Builds the B+trees of a new collection, and yields their entries in chunks. Each chunk takes a few milliseconds of
+    work.
 
-    All versions get dots of `actor`, and `stamp`. While it sorts, the generator may also yield a `Tree` of sorted entries.
-    The caller then writes that tree to the disk, and sends back an equal tree that refers to the written pages. Raises
-    CollectionTooLarge beyond `bytes_max`, and PageUnreadable if a page of a source cannot be read.
+    All versions get `actor` as their writer, and the timestamp `stamp`. While it sorts, the generator may also yield a `Tree`
+    of sorted entries. The caller then writes that tree to the disk, and sends back an equal tree that refers to the written
+    pages.
+
+    Raises CollectionTooLarge beyond `bytes_max`, and PageUnreadable if a page of a copied collection cannot be read.
     """
     role = content.role
     totals = Totals()
@@ -179,8 +184,9 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
 
 
 def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> dict[bytes, Row]:
-    """Makes the versions of a batch, and returns them grouped by the key of their row. Their dots are those of `actor`,
-    counted from `first`.
+    """Makes a version from each (key, content type, value) in `batch`, and returns the versions grouped by those keys.
+
+    Each version gets the writer `actor` and the timestamp `stamp`. The counters of the versions ascend from `first`.
     """
     keys, content_types, values = (list(map(itemgetter(at), batch)) for at in range(3))
     heads = repeat(actor), count(first), repeat(stamp), repeat(0), repeat(flags)
@@ -230,7 +236,9 @@ def rows_class(role: str) -> type[Rows]:
 
 
 def _totals_of(rows: Iterable[Row], stamp: int) -> Totals:
-    """Returns the checksum, size and count of new rows. Their versions must all have `stamp`, and must not be increments."""
+    """Returns the checksum, the size and the count of all versions in `rows`. The versions must all have the timestamp
+    `stamp`, and must not be increments.
+    """
     codes = list(map(pack, chain.from_iterable(rows)))
     checksum = reduce(xor, map(xxh3_64_intdigest, codes), 0)
     return Totals(checksum, sum(map(len, codes)), stamp, stamp, count=len(codes)) if codes else Totals()
@@ -276,7 +284,9 @@ class _Sorter:
 
 
 class Growing(NamedTuple):
-    """Is a large copy that an owner is receiving, with the chunks that have arrived so far."""
+    """Is a copy of a large collection that an owner is still receiving. It has the B+trees of the chunks that have arrived so
+    far.
+    """
 
     role: str
     trees: Sequence[Any]  # all three of a collection
@@ -290,10 +300,10 @@ class Growing(NamedTuple):
         return Growing(role, trees, Totals(), {})
 
     def with_chunk(self, actor: bytes, chunk: CollectionChunk) -> Growing:
-        """Returns the copy with the entries of a chunk appended to one of its trees. The last chunk also sets the totals and
-        the dots of `actor`.
+        """Returns the copy with the entries of a chunk appended to one of its trees.
 
-        Raises PageUnreadable if a staged page cannot be read.
+        The last chunk also sets the copy's checksum, size and count, and its version vector. `actor` is the writer of all
+        copied versions. Raises PageUnreadable if a page of the copy cannot be read.
         """
         trees = list(self.trees)
         if leaves := chunk.leaves():
@@ -304,7 +314,7 @@ class Growing(NamedTuple):
         return Growing(self.role, trees, chunk.totals, {actor: chunk.totals.count})
 
     def body(self) -> IndexedCollection:
-        """Returns the received trees as a collection whose context has only the dots of the copied members."""
+        """Returns the received trees as a collection. Its causal context covers only the versions of the copied members."""
         rows, removed, derived = self.trees
         empty = indexed.without_content(self.role, 0, 0)
         progress = Progress(dict(self.vector))
@@ -312,10 +322,10 @@ class Growing(NamedTuple):
 
 
 def placed(body: IndexedCollection, others: Sequence[Sibling], progress: Progress) -> IndexedCollection:
-    """Returns the record that the target key of a large copy gets. This reads no page.
+    """Returns the record to store under the target key when a large collection is copied. This reads no page.
 
-    `body` has the copied members, which the owners have received beforehand. `others`, the versions that belong to no member,
-    and the context `progress` come from the step that stores the copy under the key.
+    `body` has the copied members, which the owners have received beforehand. `others` are the versions that belong to no
+    member, such as an expiry. `progress` is the causal context of the new record.
     """
     totals = body.totals.after(others, ())
     state = indexed.following(body, body.rows, tuple(others), totals, progress, Revisions(), body.removed, body.derived)

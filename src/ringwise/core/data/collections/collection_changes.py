@@ -82,7 +82,7 @@ _NOTHING_COVERED = Covered()
 
 
 def covering(versions: Collection[Sibling]) -> Covered:
-    """Returns the context of a write that replaces exactly these versions."""
+    """Returns the causal context for a write that replaces exactly these versions, and no earlier ones."""
     if not versions:
         return _NOTHING_COVERED
     delta = delta_of([], versions)
@@ -90,8 +90,8 @@ def covering(versions: Collection[Sibling]) -> Covered:
 
 
 def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
-    """Returns the delta of a write that adds the versions `new`, and removes the versions `replaced`. The dots of `new` must
-    ascend.
+    """Returns the `Delta` that describes a write to a collection. The write adds the versions `new`, and removes the versions
+    `replaced`. `new` must be sorted by actor and counter.
     """
     # hot path
     names = []
@@ -106,17 +106,18 @@ def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
 
 
 def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Covered, generic: Join) -> bytes:
-    """Returns the collection after a write that adds the versions `new`, and removes the versions `covered`. The dots of
-    `new` must ascend.
+    """Returns the collection after a write that adds the versions `new`, and removes the versions that `covered` names. `new`
+    must be sorted by actor and counter.
     """
     return after_delta(state, Delta(list(covered.names), covered.cloud, list(new)), generic)
 
 
 def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_delta: bytes = b"") -> bytes:
-    """Returns the record after a delta is applied to a large collection. `encoded_delta` is the delta's bytes, if the caller
-    has them.
+    """Applies `delta`, the versions that a write adds and removes, to a large collection, and returns the new record.
+    `encoded_delta` is the delta's bytes, if the caller has them.
 
-    If the result cannot stay indexed, `generic` merges the whole states.
+    If the change cannot be made member by member, the whole collection is decoded, and the function `generic` merges the
+    delta into it.
     """
     encoded_delta = encoded_delta or deltas.encode_delta(delta)
     try:
@@ -129,12 +130,17 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 
 
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
-    """Applies a peer's write to the collection, and returns the new state, if `record` is a delta that was made from exactly
-    this state.
+    """Applies a peer's write to a large collection by a fast path, and returns the new state.
 
-    `base` and `record` are as `collection_sync.as_sent` has made them. Returns None if the caller has to merge in the general
-    way: the delta has another base, or is long or damaged; the state lacks earlier changes; or the result cannot stay
-    indexed, or has a plain value, a tombstone or a second type, which could hide a write (V5).
+    `record` must be a *delta*, the versions that the write adds and removes. `base` must say that the peer has made this
+    delta from exactly `state`. `collection_sync.as_sent` makes both arguments.
+
+    Returns None if the caller has to use the general merge. That is so in these cases:
+
+    * `record` is no such delta, or is long or damaged.
+    * `state` lacks earlier changes.
+    * `with_delta` cannot apply the delta.
+    * The result has a plain value, a tombstone or a second type, any of which could hide a write (V5).
     """
     # hot path
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
@@ -149,8 +155,8 @@ def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> Ind
 
 
 def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
-    """Merges an encoded delta into any record, and returns the result. If the record is itself a delta, the result is one
-    combined delta.
+    """Merges an encoded *delta*, the versions that a write adds and removes, into any record, and returns the result. If the
+    record is itself a delta, the result is one combined delta.
     """
     delta = deltas.decode_delta(encoded_delta)
     if deltas.is_delta(record):
@@ -164,10 +170,11 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """Applies a delta to a large collection, touching only the members that the delta names, and returns the new state.
+    """Applies `delta`, the versions that a write adds and removes, to a large collection, and returns the new state. It
+    touches only the members that the delta names.
 
-    Returns None if the caller has to merge whole states instead: the collection has no type yet, or the result has no
-    members, or is too mixed for an index (`is_too_mixed`).
+    Returns None if the caller has to merge whole states instead. That is so if the collection has no members before or after
+    the change, or if the result is too small and too mixed to be worth an index (`is_too_mixed`).
     """
     # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
@@ -219,9 +226,11 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 def _bodies_after(
     state: IndexedCollection, names: Sequence[bytes], added: Sequence[Sibling], covered: Set[Dot]
 ) -> list[IndexedCollection]:
-    """Applies a delta to a key with several types, and returns one collection for each type that still has members.
+    """Applies a write to a key that has members of several types. Returns one collection for each type that still has
+    members.
 
-    A delta does not say to which type its `names` belong, so each type looks for all of them.
+    The write adds the versions `added`. From the members `names`, it removes the versions whose ids are in `covered`. The
+    types of those members are not known, so the names are looked up in each type.
     """
     bodies = {body.content_type: body for body in bodies_of(state)}
     after = []
@@ -243,10 +252,12 @@ def _bodies_after(
 
 
 def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """Applies a small, ordinary delta to a large collection, and returns the new state. Returns None for any other delta.
+    """Applies a small `delta`, the versions that a write adds and removes, to a large collection, and returns the new state.
+    This is the fast path of `with_delta`, for what most commands write.
 
-    This is the fast path of `with_delta`, for what most commands write. Each new version must be the next one of its actor,
-    and be about one member. The delta may replace only versions that the state has of these members.
+    Each new version must belong to one member, and must have the next counter of its writer. Each removed version must be
+    present in the state, and belong to one of the same members. Returns None if the delta or the state does not fit this fast
+    path.
     """
     # hot path
     covered = delta.covered
@@ -325,11 +336,11 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
-    """Returns the effects of a delta that arrives in order: the new progress, its changes, the versions to add, and the dots
-    to remove.
+    """Returns the effects of `delta`, a write to a collection, on a state with the causal context `before`. The result has
+    the new context, the ids of the delta's changes, the versions to add, and the ids of the versions to remove.
 
-    Returns None unless the delta's changes are the next ones of their actors, and replace only what the state has seen. Most
-    deltas do.
+    Returns None unless the delta arrives in order, as most do. That means that each change has the next counter of its
+    writer, and replaces only versions that the state has seen.
     """
     # hot path
     if before.cloud or before.missing or delta.repeated or not delta.siblings:
@@ -350,8 +361,10 @@ def _next_in_order(before: Progress, delta: Delta) -> _News | None:
 
 
 def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
-    """Returns the effects of any delta, even a repeated or early one: the new progress, its changes, the versions to add, and
-    the dots to remove.
+    """Returns the effects of `delta`, a write to a collection, even if it arrives twice or out of order.
+
+    The result has the new causal context, the ids of the delta's changes, the versions to add, and the ids of the versions to
+    remove.
     """
     before = state.progress
     dots = DotSet(state.progress)
@@ -363,10 +376,11 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
-    """Returns whether the state has another version with the same dot as `version`. The state then keeps both versions.
+    """Returns whether the collection has a different version with the same id (actor and counter) as `version`. The caller
+    then keeps both versions.
 
-    A collision counts as an alarm, unless the dot belongs to a client's session, whose repeated increment two nodes may
-    write.
+    A collision also increments the alarm `dot_collision`, unless the actor is a client's session. Two nodes may rightly write
+    the same id when a session retries an increment.
     """
     mine = state.versions_beside(version)
     if version in mine or version.dot not in dots_in(mine):
@@ -380,10 +394,10 @@ def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
 
 
 def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
-    """Returns the sorted versions of one member after a change: the versions `new`, and those of `mine` whose dots are not
-    `covered`.
+    """Returns the sorted versions of one member after a change. These are the versions `new`, and the old versions `mine`
+    whose ids are not in `covered`.
 
-    The covered versions are appended to `removed`.
+    The other old versions are appended to `removed`.
     """
     # hot path
     left = [*new]
@@ -400,11 +414,11 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
 def _rows_after(
     state: IndexedCollection, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
 ) -> tuple[Rows, _Changed]:
-    """Returns the tree of rows after adding the versions `new` and removing the `covered` versions of the members `names`.
+    """Applies a write to the B+tree of a collection's members. The write adds the versions `new`. From the members `names`,
+    it removes the versions whose ids are in `covered`, and appends those versions to `removed`.
 
-    It also returns the changed members that other trees may need, with their versions before and after. Removed versions are
-    appended to `removed`. It first assumes that the change replaces all versions of its members, as most do, and then puts
-    the survivors back.
+    Returns the new tree, and the changed members that the collection's secondary indexes may need. Each such member comes
+    with its versions before and after the write.
     """
     # hot path
     by_name: dict[bytes, Row] = dict.fromkeys(names, ())
@@ -413,6 +427,7 @@ def _rows_after(
         by_name[name] = _joined(row, (each,), (), removed) if (row := by_name.get(name)) else (each,)
     if not by_name:
         return state.rows, ()
+    # Most changes replace all versions of their members. So this assumes that first, and then puts any survivors back.
     rows, before = state.rows.with_rows(by_name)
     longer = {}
     for name, mine in before.items():
@@ -428,7 +443,9 @@ def _rows_after(
 
 
 def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
-    """Returns the collection's tree of removed fields after the members have changed."""
+    """Returns the collection's index of removed fields, updated for the `changed` members. `changed` has the name of each
+    member, with its versions before and after a write.
+    """
     # hot path
     removed = state.removed
     stamps: dict[bytes, bytes | None] = {}
@@ -440,10 +457,10 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
 
 
 def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) -> Tree | None:
-    """Returns the collection's second index (by score, expiry or consumer) after the members have changed, or None if it
-    needs none.
+    """Returns the collection's secondary index, updated for the `changed` members, or None if the collection needs no such
+    index. The index orders the members by score, by expiry, or by the consumer of a stream.
 
-    It also updates the first and the last expiry in `totals`, which belong to the new state.
+    It also updates the earliest and the latest expiry in `totals`, which are the statistics of the new state.
     """
     # hot path
     index = state.derived
@@ -474,10 +491,11 @@ def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) 
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
-    """Returns the dots of the changes whose effects a state with the progress `before` lacks after it has merged a delta.
+    """Returns the ids of the changes that a collection has heard of, but whose effects it lacks, after it has merged the
+    write `delta`. `before` is the collection's causal context before the merge.
 
-    A change becomes missing if the delta mentions its dot for the first time, but does not carry its effects. The changes in
-    `changes`, which the delta carries completely, are no longer missing.
+    A change becomes missing if the delta mentions its id for the first time, but does not carry its effects. `changes` are
+    the ids of the changes that the delta carries completely, so these are no longer missing.
     """
     incomplete = [dot for dot in (*delta.covered, *delta.repeated) if not before.has_seen(dot)]
     if not incomplete and not before.missing:

@@ -31,10 +31,10 @@ SEARCHED_MAX = 32  # fields: about a page
 
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
-    """Returns an encoded excerpt of the collection: its context, and the versions of only the members `names`.
+    """Returns an encoded part of the collection, which has its causal context and the versions of only the members `names`.
 
-    If the collection has none of these members, or has fields that were removed or can expire, a living member is added, so
-    that the reader learns that the key exists, and its type.
+    One existing member is added if the collection has none of `names`, or has fields that were removed or can expire. From
+    that member, the reader learns that the key exists, and which type it has.
     """
     versions = state.versions_of(names)
     asked = names
@@ -49,10 +49,11 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
 
 
 def shows_type(state: IndexedCollection) -> bool:
-    """Returns whether an excerpt, which has only a few members, is enough to show a reader the type of the key for as long as
-    the key exists.
+    """Returns whether a few members of the collection are enough to show a reader the key's type, for as long as the key
+    exists.
 
-    It is not if the key also has another type, or if no field is found that lives as long as all others.
+    They are not enough if the key has values of several types, or if a short search finds no field that expires last or
+    never.
     """
     if state.bodies or not all(map(_is_of_any_type, state.others)):
         return False  # the newest member decides which type is shown
@@ -69,7 +70,9 @@ def _has_absent_fields(state: IndexedCollection) -> bool:
 
 
 def _lasting_field(state: IndexedCollection) -> bytes | None:
-    """Returns the name of a field that lives at least as long as all others, or None if a short search finds none."""
+    """Returns the name of a field of the collection that never expires, or that expires last. Returns None if a short search
+    finds none.
+    """
     if state.expiries is not None and state.has_only_expiring_fields:
         return next(state.expiries.names_from(state.expiries.size - 1))
     for name, row in islice(state.rows.items(), SEARCHED_MAX):
@@ -87,12 +90,12 @@ def is_excerpt(record: bytes) -> bool:
 
 
 def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record to replicate for a write that has changed nothing, because the members `names` already were as the
-    write wanted them.
+    """Returns the record to replicate for a write that has changed nothing, because the members `names` already had the
+    wanted values.
 
-    The result carries a *confirmation* for the other owners: the versions of these members, or proof that they have none. So
-    the state on which the reply relies reaches as many owners as the write's consistency level needs. The store keeps the
-    record without the confirmation. A small record is returned unchanged.
+    The result carries a *confirmation* for the other owners: the versions of these members, or proof that the members are
+    absent. The client's reply relies on that state, so the state has to reach W owners. The confirmation is only sent, and
+    not stored. A record that is not a large collection is returned unchanged.
     """
     state = as_indexed(record)
     if state is None or not names:
@@ -105,10 +108,11 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
-    """Returns whether a large collection differs only in increments from `excerpt`, another owner's versions of some members.
+    """Returns whether the large collection `record` differs only in increments from `excerpt`, which has another owner's
+    versions of some members. Returns False if `record` is not a large collection.
 
-    An increment can be merged without earlier changes, because the last increment of each actor has the sum of all its
-    increments. Returns False if `record` is no large collection.
+    Such a difference can be merged without fetching earlier changes, because each writer's last increment stores the total of
+    all that writer's increments.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)
@@ -119,9 +123,10 @@ def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
 
 
 def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
-    """Merges an excerpt, which has only some members, into a record.
+    """Merges `excerpt`, which has another owner's versions of only some members of a collection, into `record`, and returns
+    the result.
 
-    If the record is no large collection, the result is an excerpt, too, because nothing is known of the other members.
+    If `record` is not a large collection, the result is an excerpt too, because nothing is known of the other members.
     """
     indexed = as_indexed(record)
     if indexed is not None:
@@ -133,10 +138,11 @@ def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
 
 
 def delta_from_excerpt(record: bytes, excerpt: bytes) -> bytes:
-    """Returns a delta with the additions and removals that `record` lacks of `excerpt`, another owner's versions of some
-    members.
+    """Returns an encoded *delta*, a list of versions to add and to remove, that brings `record` up to date with `excerpt`.
+    The excerpt has another owner's versions of some members.
 
-    Returns b"" if the record lacks nothing. If the record is no large collection, the delta has all versions of the excerpt.
+    Returns b"" if the record lacks nothing. If the record is not a large collection, the delta has all versions of the
+    excerpt.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)

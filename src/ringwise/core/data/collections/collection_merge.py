@@ -43,10 +43,11 @@ MISSING_MAX = 10_000  # changes that the context of one client adds
 
 
 def merge(a: bytes, b: bytes, generic: Join) -> bytes:
-    """Merges two records of which at least one is a collection, a delta or an excerpt. Raises RecordDamaged if a record is
-    damaged.
+    """Merges two records, and returns the result. At least one of them is a collection, a *delta* (the changes of a write to
+    a collection), or an *excerpt* (some members of a collection).
 
-    `generic` merges two decoded states. Where possible, it gets only the members that differ.
+    `generic` is the function that merges two decoded states. Where possible, `generic` gets only the members that differ.
+    Raises RecordDamaged if a record is damaged.
     """
     if type(a) is IndexedCollection and deltas.is_delta(b):  # as each write comes to the other owners
         return after_delta(a, deltas.decode_delta(b), generic, b)
@@ -79,9 +80,10 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
-    """Merges two collections by applying the recent deltas that one of them remembers, and the other lacks.
+    """Merges two states of a collection by replaying recent writes, and returns the result. Each state remembers its last few
+    writes.
 
-    Returns None if neither remembers all deltas that the other lacks.
+    Returns None if neither state remembers all the writes that the other state lacks.
     """
     if (last := theirs.revisions.last) is not None and last.base == mine[:CHECKSUM_BYTES]:
         return theirs  # the usual case: one revision ahead
@@ -99,10 +101,10 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
 
 
 def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
-    """Merges two large collections by comparing their trees, and merging only the members that differ.
+    """Merges two large collections by comparing their B+trees, and merging only the members that differ.
 
-    If they share no type, or have very different sizes, comparing trees does not pay. It then merges by finding those members
-    of one collection whose dots the other has seen (`_merge_by_sifting`).
+    Comparing trees does not pay if the collections share no type, or have very different sizes. They are then merged by
+    `_merge_by_sifting`, which looks for the members of one collection that the other's causal context covers.
     """
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
@@ -123,10 +125,11 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
-    """Merges a small state into a large collection. Only the members of `large` whose dots `small` has seen can be removed.
+    """Merges a small state into a large collection, and returns the result.
 
-    Usually these are very few, or nearly all, as after a deletion. So it decodes either the seen or the unseen members,
-    whichever are fewer. `missing` has the dots of the changes whose effects the result lacks.
+    The merge can remove only those members of `large` that the causal context of `small` covers. Usually these are very few,
+    or nearly all, as after a deletion. So the function decodes either the covered or the uncovered members, whichever are
+    fewer. `missing` has the ids of the changes that the result has heard of, but whose effects it lacks.
     """
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
@@ -135,10 +138,10 @@ def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collecti
 
 
 def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[Sibling]) -> Record:
-    """Returns the collection as a decoded record with only the members that can survive a merge with another state.
+    """Returns the collection `state` as a decoded record, with only the versions that can survive a merge with another state.
 
-    These are the versions `unseen`, which the other state has not seen, and the versions that are also in `theirs`, the other
-    state's versions.
+    It keeps the versions `unseen`, which the other state has not seen. It also keeps those that are in `theirs`, the other
+    state's versions, and those that belong to no member.
     """
     return state.with_siblings(list({*unseen, *state.others, *filter(state.has_version, theirs)}))
 
@@ -146,8 +149,8 @@ def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[S
 def _merge_some(
     mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
 ) -> bytes:
-    """Merges `theirs` into the large collection `mine`, of whose versions only `some` can be affected. All other members stay
-    as they are.
+    """Merges the record `theirs` into the large collection `mine`, and returns the result. `some` are the only versions of
+    `mine` that the merge can affect. All other versions stay as they are.
     """
     before = set(some)
     joined = generic(mine.with_siblings(some), theirs)
@@ -167,8 +170,8 @@ def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) ->
 
 
 def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSet, generic: Join) -> bytes:
-    """Returns the collection after a write with a client's context: the versions `new` replace all versions that `client` has
-    seen (V1).
+    """Returns the collection after a client's write. The versions `new` replace all versions that `client`, the client's
+    causal context, covers (V1).
     """
     seen = Seen.by(client)
     dots = DotSet(state)
@@ -186,9 +189,11 @@ def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSe
 
 
 def missing_after(record: bytes, state: IndexedCollection | Record, client: DotSet) -> set[Dot]:
-    """Returns the dots of the changes whose effects a record lacks once it has taken over the context of a client.
+    """Returns the ids of the changes that a record has heard of, but whose effects it lacks, after it has merged the causal
+    context `client`.
 
-    The client may have read those changes at another node. `state` is the indexed or decoded form of `record`.
+    A client's context can name such changes, because the client may have read them at another node. `state` is `record` as an
+    `IndexedCollection` or a decoded `Record`.
     """
     if isinstance(state, Record):
         if not deltas.is_delta(record):
