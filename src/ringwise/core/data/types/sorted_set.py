@@ -33,6 +33,7 @@ _INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 _FINITE = re.compile(rb"[+-]?([0-9]++\.?[0-9]*+|\.[0-9]++)([eE][+-]?[0-9]++)?")
 _HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)([pP][+-]?[0-9]++)?")
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
+_ZERO = re.compile(rb"[+-]?([0.]+(e.*)?|0x[0.]+(p.*)?)", re.IGNORECASE)
 _TEXT_BYTES_MAX = 512
 _FINITE_DIGITS = 300
 _LISTED_MAX = 128  # members
@@ -47,7 +48,7 @@ def score_of(text: bytes) -> float | None:
     number = _double(text)
     if number is None or (isinf(number) and not _INFINITY.fullmatch(text)):
         return None
-    is_rounded_to_0 = number == 0 and b"x" not in text and re.search(rb"[1-9]", text.lower().partition(b"e")[0])
+    is_rounded_to_0 = number == 0 and not _ZERO.fullmatch(text)
     return None if is_rounded_to_0 else number
 
 
