@@ -24,8 +24,8 @@ Start: TypeAlias = Callable[[Callable[[], None]], None]
 class Mutexes:
     """The commands of this node that wait for a mutex, or hold one.
 
-    A mutex is a lease on a name that is derived from a key. It lets commands that take several steps, such as two RENAMEs of
-    one source, exclude each other, while the key itself can still be updated.
+    A mutex is a lease on a name that is derived from a key. It lets commands that make several updates, such as two RENAMEs
+    of one source, exclude each other. The key itself can still be updated meanwhile.
     """
 
     def __init__(self, me: NodeId, leases: Leases) -> None:
@@ -34,8 +34,8 @@ class Mutexes:
         self.queues: dict[bytes, _Queue] = {}
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
-        """Queues a command for the mutex of a key, and calls `start` when the command has it, now or in a later turn. `start`
-        gets the function that releases the mutex.
+        """Queues a command for the mutex of a key, and calls `start` as soon as the command holds the mutex, which may be at
+        once. `start` gets the function that releases the mutex.
         """
         name = bucket.row_key(b"", key)  # no key is empty
         if name in self.queues:
@@ -58,7 +58,9 @@ class Mutexes:
         return queue is not None and (len(queue.waiting) > 1 or self.leases.is_queued(queue.lease))
 
     def renew(self, key: bytes, bucket: Bucket) -> None:
-        """Extends the key's mutex for the command that holds it. Without this, the mutex expires after a request timeout."""
+        """Extends the key's mutex for the command that holds it. A mutex that is not renewed expires after one request
+        timeout.
+        """
         self.leases.renew(self.queues[bucket.row_key(b"", key)].lease)
 
 
@@ -80,7 +82,9 @@ class _Queue:
         self._ended = 0  # the number of commands that have ended, and after which `begin` has not run yet
 
     def begin(self) -> None:
-        """Asks for the lease for the first command that waits, or removes the queue if it is empty."""
+        """Requests the mutex's lease on behalf of the first waiting command. If no command waits, it removes this queue from
+        the node's table of queues.
+        """
         assert self._state is not _State.HELD, "only its command ends a mutex"
         if self.waiting:
             self._state = _State.ACQUIRING

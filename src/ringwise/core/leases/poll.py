@@ -23,7 +23,7 @@ SHARED_BYTES_MAX = 2_000  # A larger question gets a frame of its own.
 
 
 class Polls(NodeProtocol):
-    """The polls of a node that have not ended."""
+    """The undecided polls of a node. A *poll* asks the owners of a slot one question, and is won when a majority says yes."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -36,8 +36,10 @@ class Polls(NodeProtocol):
         self._turn.on(turn_end.STEP_QUESTIONS, self._send)
 
     def ask(self, owner: NodeId, poll: Poll) -> bool:
-        """Sends a poll's question to an owner, and returns False if it cannot be sent. A small prepare or accept waits until
-        the end of the turn, to share a frame with others.
+        """Sends a poll's question to an owner, and returns False if it cannot be sent.
+
+        A small Paxos prepare or accept waits until the end of this iteration of the event loop, so that several questions can
+        share one message.
         """
         # hot path
         if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
@@ -66,7 +68,7 @@ class Polls(NodeProtocol):
 
 
 class _SharedFrame(Request):
-    """One frame with the questions of several polls to the same owner."""
+    """One message with the questions of several polls to the same owner."""
 
     def __init__(self, peers: Peers, polls: list[Poll]) -> None:
         self._peers = peers
@@ -91,9 +93,9 @@ class _SharedFrame(Request):
 
 
 class Poll(Request):
-    """One question to the owners of a slot, which is won when a majority says yes.
+    """One question to the owners of a slot. The poll is won when a majority says yes.
 
-    A subclass sets `frame`, calls `ask`, passes each answer to `note`, and gets the result in `end`.
+    A subclass sets `frame` to the encoded question, calls `ask`, passes each answer to `note`, and gets the result in `end`.
     """
 
     frame = b""
@@ -150,7 +152,9 @@ class Poll(Request):
             self._count()
 
     def _count(self, is_late: bool = False) -> None:
-        """Ends the poll if it is won or lost. Before it counts as lost, the remaining owners are asked, unless `is_late`."""
+        """Ends the poll if it is won or lost. Before it gives up, it asks the remaining owners, unless the poll has timed out
+        (`is_late`).
+        """
         if self not in self._polls.open:
             return
         agreed = self.agreed

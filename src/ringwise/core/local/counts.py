@@ -29,9 +29,10 @@ class Counts(NamedTuple):
 
 
 def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
-    """Returns what one record adds to the counts of records, keys, bytes and expiring keys, packed into one integer.
+    """Returns what one record adds to a store's counts of records, keys, bytes and expiring keys.
 
-    Packed counts can be added and subtracted like numbers. An absent record (b"") gives 0.
+    The result is one integer with a bit field for each count, so that one addition updates all counts. An absent record (b"")
+    gives 0.
     """
     if not record:
         return 0
@@ -44,7 +45,10 @@ def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
 
 
 def unpack(packed: int) -> Counts:
-    """Returns the counts in a packed number. Negative counts, which the scrub has still to correct, are shown as 0."""
+    """Splits an integer that is a sum of results of `pack` into its counts of records, keys, bytes and expiring keys.
+
+    A count can be negative until the background scrub has corrected it. Such a count is returned as 0.
+    """
     fields = []
     for bits in (_BITS, _BITS, _BITS, _ENDS_BITS):
         packed, field = divmod(packed + (1 << bits - 1), 1 << bits)
@@ -54,14 +58,19 @@ def unpack(packed: int) -> Counts:
 
 
 def keys_in(packed: int) -> int:
-    """Returns the number of keys in packed counts, faster than `unpack`. A negative count gives a huge number."""
+    """Returns the number of keys from an integer in which `pack` has put several counts as bit fields.
+
+    It is faster than `unpack`, but returns a huge number if the count is negative.
+    """
     return packed >> _KEYS_AT & (1 << _BITS) - 1
 
 
 def are_equal(packed: int, other: int) -> bool:
-    """Returns whether two packed counts are equal, apart from their sizes.
+    """Returns whether two integers that `pack` has built have the same counts of records, keys and expiring keys, and the
+    same sum of expiry times.
 
-    Sizes are left out because that of a large collection is an estimate while it is in memory.
+    It ignores their byte counts, because the size of a large collection is only an estimate while the collection is in
+    memory.
     """
     return not (packed - other) % (1 << SIZE_AT)
 

@@ -36,7 +36,11 @@ class _StaleSlot:
 
 
 class Eviction(NodeProtocol):
-    """Evicts records to keep the `memory` buckets of this node within their limits, and evicts slots that may be stale."""
+    """Evicts records to keep this node's `memory` buckets, which serve as caches, within their limits. It also evicts the
+    keys of *stale* slots, in which this node may have missed writes.
+
+    A *turn* is one iteration of the event loop.
+    """
 
     def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]], started_ms: int) -> None:
         super().__init__(shared)
@@ -59,22 +63,25 @@ class Eviction(NodeProtocol):
             self.doubt()
 
     def doubt(self) -> None:
-        """Forgets with which peers repair has compared the `memory` buckets, so that it compares them again (R5).
+        """Makes anti-entropy compare the `memory` buckets with all peers again, by forgetting which peers it has compared
+        (R5).
 
-        Call it when a write may have been missed without a hint, for example because its coordinator has died.
+        Call it when this node may have missed a write for which no hint exists, for example because the write's coordinator
+        has died.
         """
         self.compared = set()
 
     def may_lack_upto(self, slot: int) -> int:
-        """Returns the greatest stamp that a record evicted from this slot may have had."""
+        """Returns an upper bound for the timestamps of all records that were evicted from this slot."""
         # V7: the clock may have been set back.
         return max(self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last))
 
     def may_be_overwritten(self, slot: int, record: bytes) -> bool:
-        """Returns whether this node may have evicted a later write of the record's key, so that the record may be outdated.
+        """Returns whether `record` may be outdated, because this node may have evicted a later write of the same key.
 
-        That is so if the record is older than the newest record that was evicted from its slot. A linearizable record never
-        counts as outdated. A record that only adds a Paxos promise to an ordinary value is judged by that value.
+        That is so if `record` is older than the newest record that may have been evicted from the slot. The record of a
+        linearizable key never counts as outdated. If `record` only adds a Paxos promise to an ordinary value, the timestamp
+        of that value decides.
         """
         state = conversion.without_promise(record)
         return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < self.may_lack_upto(slot)
@@ -85,10 +92,10 @@ class Eviction(NodeProtocol):
         self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
-        """Returns whether this node has evicted a write of the key that it still owes to another owner.
+        """Returns whether this node has evicted a write of the key that hinted handoff has yet to deliver to another owner.
 
         Call it only for a key that has no record here. The result is True if the key is in a `memory` bucket, and this node
-        has a hint for it.
+        has a hint for the key.
         """
         return is_memory_row(row_key) and bool(self._hints_of(row_key))
 
@@ -135,7 +142,9 @@ class Eviction(NodeProtocol):
             stale.then()
 
     def apply_rules(self, fresh: Collection[bytes]) -> None:
-        """Tells the store which buckets have the engine `memory` now. `fresh` has the prefixes of those that have no rows yet."""
+        """Tells the store which buckets have the engine `memory` now, and what their limits are. `fresh` has the key prefixes
+        of the buckets that were just created or emptied.
+        """
         rules = self._buckets.memory_rules()
         if rules or self.has_buckets:
             self._store.set_memory_buckets(rules, fresh)
@@ -146,7 +155,7 @@ class Eviction(NodeProtocol):
     def end_turn(self) -> None:
         """Evicts records while a `memory` bucket is above its limit, but only a bounded number in one turn.
 
-        It runs after the writes of the turn are in the log, so the evictions follow them there.
+        It runs after the turn's writes are in the commit log. So the log has each eviction after the write that it evicts.
         """
         store = self._store
         keys = store.memory_keys

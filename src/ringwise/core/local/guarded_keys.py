@@ -6,7 +6,11 @@ from collections.abc import Iterable
 
 
 class GuardedKeys(dict[bytes, int]):
-    """The row keys that take no plain SET at present, each with a count of how often it was added and not yet removed."""
+    """The keys for which this node accepts no plain SET at present, because a linearizable update may be about to change
+    them.
+
+    It maps each row key to the number of times that it was added and not yet removed.
+    """
 
     def add(self, row_key: bytes) -> None:
         self[row_key] = self.get(row_key, 0) + 1

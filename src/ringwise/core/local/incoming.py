@@ -23,8 +23,8 @@ Put: TypeAlias = Callable[[int, bytes, bytes, bytes], object]
 
 
 def successor(_local: bytes, record: bytes) -> bytes:
-    """Returns the incoming record unchanged. It serves as the merge function when that record is known to include the local
-    one.
+    """Returns `record` unchanged. It replaces the merge function when the incoming `record` is known to include every write
+    of this node's own record, `_local`.
     """
     return record
 
@@ -40,12 +40,12 @@ class IncomingRecords:
         self._late_writes = late_writes
 
     def store_successors(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """Stores those records of a chunk that need no merge, and returns the indexes of the others, each of which needs
-        `store`.
+        """Stores those records of `chunk`, a batch from another node, that need no merge. Returns the indexes of the other
+        records, which the caller has to pass to `store`.
 
-        A record needs no merge if it was made from this node's present record of the key, as the checksum in its `base`
-        shows. With `only_absent`, only the records of keys that have none here are stored. `encoded` is the chunk as it has
-        arrived.
+        Each record comes with the checksum of its predecessor. It needs no merge if that predecessor is this node's present
+        record of the key, or if the key has no record here. With `only_absent`, only the second case counts. `encoded` has
+        the bytes from which `chunk` was decoded.
         """
         # hot path
         return self._journal.store_chunk(chunk, encoded, only_absent)
@@ -59,10 +59,10 @@ class IncomingRecords:
         merge: Merge = versions.merge,
         put: Put | None = None,
     ) -> bytes:
-        """Merges a record into `local`, which is this node's present one. Stores the result, and returns it.
+        """Merges `record` into `local`, which is this node's present record of the key. Stores the result, and returns it.
 
-        A caller gives `put` if the result has to go into a batch of writes, or into the log in a shorter form.
-        Raises PageUnreadable before the record of the key has changed.
+        If `put` is given, it is called to store the result, for example as part of a batch of writes. Raises PageUnreadable
+        if a part of a large collection cannot be read from the disk. The key's record is unchanged then.
         """
         # hot path
         state = merge(local, record)

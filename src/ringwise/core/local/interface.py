@@ -71,9 +71,10 @@ class Backlog(NamedTuple):
 
     @property
     def unknown_slots(self) -> int:
-        """Returns the number of slots whose summaries (Merkle tree, counts and expiry index) the scrub has to rebuild.
+        """Returns the number of slots whose Merkle tree, key counts and expiry index the background scrub has yet to rebuild
+        from the records.
 
-        That includes slots that the cluster does not use.
+        The number includes slots that the cluster does not use.
         """
         return self.unknown.count(1)
 
@@ -81,7 +82,7 @@ class Backlog(NamedTuple):
 class SlotRoots(Protocol):
     @property
     def roots(self) -> Mapping[int, int]:
-        """Returns the roots of a bucket's Merkle trees, for the slots that it uses."""
+        """Returns the root hash of one bucket's Merkle tree in each slot that the bucket uses, by slot."""
 
 
 class HashTrees(Protocol):
@@ -119,27 +120,34 @@ class Ingested(NamedTuple):
 
 
 class Ingestion(Protocol):
-    """Stores the batches of one sender, past the log and the memtable (storage/bulk/ingestion.py).
+    """Bulk-loads the batches of rows that one other node sends, bypassing the commit log and the memtable
+    (storage/bulk/ingestion.py).
 
     Reads find the rows at once, but a crash loses them until `Store.flush_taken` is true. So until then, the node must not
-    count as one that has these rows.
+    count as one that has these rows. A large collection arrives as *pages*, the disk blocks of its members, and is not stored
+    under its key until the caller has fetched it by `take_collections`.
     """
 
     @property
     def staged_roots(self) -> Mapping[int, int]:
-        """Returns, by slot, what the large collections that `take_collections` has yet to return will add to the Merkle roots."""
+        """Returns, by slot, a hash of the received large collections that `take_collections` has not returned yet. The slot's
+        Merkle root will change by that hash when these collections are stored.
+        """
 
     def prepare(self, batch: RowBatch, known_stamp: int) -> Callable[[], Any]:
-        """Returns a function for a worker thread, which checks a batch of rows and computes its summaries for `commit`.
+        """Returns a function for a worker thread to call. That function checks a batch of rows, and computes the batch's
+        Merkle hashes and key counts. Pass its result to `commit`.
 
-        That function raises RecordDamaged for a malformed batch. This method itself raises LogFailed if the log has failed.
+        The function raises RecordDamaged for a malformed batch. `prepare` itself raises LogFailed if the commit log has
+        failed.
         """
 
     def commit(self, prepared: Any, in_haste: bool) -> Ingested | None:
-        """Stores a batch that `prepare` has prepared, and returns what has become of its rows.
+        """Stores a batch that `prepare` has checked. Returns how many rows were new, and which rows the caller still has to
+        merge.
 
-        Returns None if the preparation is outdated, so that the batch has to be prepared again. With `in_haste`, no client
-        waits for this node, so its flushes need no pauses.
+        Returns None if a flush or a change of the buckets has outdated `prepared`. The caller then prepares the batch again.
+        With `in_haste`, the store flushes the rows at full speed, without the pauses that leave time for clients.
         """
 
     @property
@@ -149,13 +157,19 @@ class Ingestion(Protocol):
     def take_collections(self, limit: int) -> dict[bytes, bytes]:
         """Returns, by row key, up to `limit` received large collections whose pages are on the disk by now.
 
-        No key refers to these pages yet (S10). The caller stores each collection as the record of its key; otherwise its
-        pages are freed.
+        The caller has to store each collection as the record of its key. Otherwise nothing refers to the collection's pages,
+        and the store frees them (S10).
         """
 
 
 class Store(Protocol):
-    """The interface to this node's records, which are found by slot and row key. storage/store.py implements it."""
+    """The interface to this node's records. storage/store.py implements it.
+
+    A record is found by its slot and its *row key*, which is the key behind a prefix that names the bucket. A key's
+    *position* is a number made of its slot and its hash, and orders the keys for scans (core/data/keys.py). A large
+    collection keeps its members in *pages*, disk blocks that are read on demand. A `memory` bucket is a cache whose records
+    may be evicted. A *turn* is one iteration of the event loop, and a *worker* is a background thread.
+    """
 
     sync_mode: str  # "periodic", "batch" or "off" (S3)
     budget: Budget  # of all background work of the node (S5)
@@ -175,23 +189,27 @@ class Store(Protocol):
 
     @property
     def position(self) -> int:
-        """Returns the position of the end of the commit log."""
+        """Returns the byte offset of the end of the commit log."""
 
     @property
     def synced(self) -> int:
-        """Returns the position in the commit log up to which everything is on the disk."""
+        """Returns the byte offset up to which the commit log is synced to the disk."""
 
     @property
     def removed_members(self) -> int:
-        """Returns about how many removals from large collections have left a member tombstone since the start (V9)."""
+        """Returns about how many removals of members from large collections have left a tombstone since this node started
+        (V9).
+        """
 
     @property
     def written(self) -> int:
-        """Returns the number of records that were logged since the start, without removals."""
+        """Returns the number of records that were appended to the commit log since this node started. Removals do not count."""
 
     @property
     def failed(self) -> bool:
-        """Returns whether the commit log has failed. It then takes no entries until there is room again, or a restart (S3)."""
+        """Returns whether the commit log has failed. A failed log accepts no entries until the disk has room again, or the
+        node restarts (S3).
+        """
 
     @property
     def failure(self) -> str:
@@ -207,49 +225,63 @@ class Store(Protocol):
 
     @property
     def is_full(self) -> bool:
-        """Returns whether the memtable has no room even for the writes that other nodes have begun."""
+        """Returns whether the memtable is so full that this node has to refuse even the writes that other nodes replicate to
+        it.
+        """
 
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
-        """Returns the record of a key, b"" if it has none, or None if it is not in memory and has to be loaded by `load`.
+        """Returns the record of a key, or b"" if the key has none. Returns None if the record is not in memory, so that the
+        caller has to `load` it.
 
-        If `known` begins with the checksum of the record, it may return only that checksum.
+        `known` is a record that the caller has already, or its checksum. If the stored record has the same checksum, the
+        result may be just that checksum.
         """
 
     def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
-        """Puts a record into the memtable. The caller appends it to the log in the same turn.
+        """Puts a record into the memtable. The caller has to append it to the commit log in the same turn.
 
-        `base`: the checksum of the record that it replaces, or None if that one could not be read.
+        `base` is the checksum of the key's previous record, or None if the previous record could not be read.
         """
 
     def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
-        """Returns for each key what `find` would, but does not count as a use of the keys. It is meant for background work."""
+        """Returns for each key what `find` would return, but does not mark the keys as recently used in the cache. It is
+        meant for background work.
+        """
 
     def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
-        """Removes the `present` record of each key in the memtable. The caller logs the removals in the same turn.
+        """Removes the records of these keys by a write to the memtable. `present` has the record that each key has now.
 
-        All rows are of one incarnation of one bucket.
+        The caller has to log the removals in the same turn. All row keys must have the same bucket prefix.
         """
 
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Puts each record whose base is the checksum of the present one, or whose key has no record.
+        """Puts each of the `records` into the memtable if its key has no record, or has one whose checksum is the matching
+        item of `bases`.
 
-        Returns the positions of all others: their keys have another record, or one that is not in memory.
+        Returns the indexes of the records that were not put, because their key has a different record, or one that is not in
+        memory.
         """
 
     def begin_ingestion(self) -> Ingestion:
-        """Returns a new `Ingestion`, which stores one sender's batches of rows past the log. `writes_pages` must be true."""
+        """Returns a new `Ingestion`, which bulk-loads rows from one other node, bypassing the commit log. `writes_pages` must
+        be true.
+        """
 
     @property
     def ingested_share(self) -> float:
-        """Returns how full the memory for ingested rows is. At 1, they are flushed, and senders have to wait."""
+        """Returns how full the buffer for bulk-loaded rows is, as a share. At 1, the buffer is flushed, and the nodes that
+        send such rows have to wait.
+        """
 
     def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
-        """Returns the records of all buckets in these ascending slots, from a storage key on, for a `BatchMaker`.
+        """Returns an iterator over the records of all buckets in `slots`, for a bulk transfer to another node. The slots must
+        ascend.
 
-        Each record is at least as new as it is now. Only a worker may advance the result, which raises RowsUnreadable if the
-        disk fails. None means that the caller has to ask again later.
+        The iterator yields sorted lists of (key on the disk, record), beginning at the key `start`. Each record is at least
+        as new as at the time of this call. Only a worker may advance the iterator, which raises RowsUnreadable if the disk
+        fails. Returns None if the slots cannot be read yet, so that the caller has to ask again later.
         """
 
     def stage(
@@ -257,32 +289,40 @@ class Store(Protocol):
     ) -> None:
         """Writes the pages of a large collection to the disk before that collection becomes the key's record (S10).
 
-        In a later turn, `then` gets the disk's error, or trees with the same content as `trees` that refer to the written
-        pages, and so take next to no memory. The pages are freed when nothing refers to them any more. `writes_pages` must be
-        true.
+        `trees` are the B-trees that hold the collection's members. In a later turn, `then` gets equal trees that refer to the
+        written pages, and so take next to no memory. If the disk fails, `then` gets the error instead. The pages are freed
+        when nothing refers to them any more. `writes_pages` must be true.
         """
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts those records of another owner whose keys are surely absent, and returns the positions of the other records.
+        """Puts records from another owner into the memtable, but only for the keys that certainly have no record here.
+        Returns the indexes of the records that were not put.
 
-        The caller appends the records in the same turn. They are of no `memory` bucket.
+        The caller has to append the stored records to the commit log in the same turn. No record may belong to a `memory`
+        bucket.
         """
 
     def flush_taken(self) -> bool:
-        """Returns whether all records from `put_absent` and from ingestions are in the engine. If not, they are flushed soon."""
+        """Returns whether all records that `put_absent` or an `Ingestion` has stored are flushed to the storage engine. If
+        they are not, it requests a flush.
+        """
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
-        """Removes all rows of some slots that the Merkle tree covers, unread (T4). Call it only if no drop is under way.
+        """Begins to remove the rows of these slots without reading them (T4). It removes only rows of the buckets that are in
+        the Merkle tree.
 
-        `approve` gets those of the slots that the store can drop now, and returns those that it is to drop in the same step.
+        The store calls `approve` with the slots that it can drop now, and at once drops those that `approve` returns. Call
+        this method only while `is_dropping` is false.
         """
 
     @property
     def is_dropping(self) -> bool:
-        """Returns whether `drop_slots` is still at work. Once it has ended, no crash brings the dropped rows back."""
+        """Returns whether `drop_slots` is still at work. Once that work is done, no crash brings the dropped rows back."""
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Appends to the commit log, and returns its new end. Raises LogFailed, and then `failed` is set."""
+        """Appends encoded batches of rows to the commit log, and returns the byte offset of the log's new end. If the append
+        fails, it sets `failed` and raises LogFailed.
+        """
 
     def sync_soon(self) -> None:
         """Starts a sync of the commit log up to its present end, in every sync mode but `off`. It does not wait for the sync."""
@@ -294,59 +334,71 @@ class Store(Protocol):
         """
 
     def pin(self, row_key: bytes, user: object = None) -> None:
-        """Keeps a key's record in memory once it is loaded, however small the cache is, until each user has unpinned it (R12,
-        R17).
+        """Keeps a key's record in memory once it is loaded, however small the cache is (R12, R17).
+
+        `user` identifies the caller. The pin lasts until each user that has pinned the key has called `unpin`.
         """
 
     def unpin(self, row_key: bytes, user: object = None) -> None: ...
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
-        """Lists the bucket's keys with start <= position < end (core/data/keys.py): about `limit` of them, deleted ones included.
+        """Lists about `limit` keys of a bucket with start <= position < end, deleted keys included. Returns False if too many
+        listings wait (B4).
 
-        `then` is called at once or in a later turn. It gets pairs (position, key) in ascending order, and the position up to
-        which the list is complete; keys of one position are never separated. It gets None in place of the list if the disk
-        could not be read. Returns False if too many wait (B4).
+        It calls `then` with two arguments, at once or in a later turn. The first is an ascending list of (position, key), or
+        None if the disk could not be read. The second is the position up to which the list is complete. Keys with the same
+        position are never split between two lists.
         """
 
     @property
     def tree(self) -> HashTrees:
-        """Returns the Merkle trees of all buckets. They lack the latest writes until `fold` has added these (R5)."""
+        """Returns the Merkle trees of all buckets. The trees lack the latest writes until the method `fold` has added those
+        writes (R5).
+        """
 
     def fold(self, limit: int) -> bool:
-        """Adds up to `limit` written keys to the tree, in about a microsecond each. Returns whether the tree has them all."""
+        """Updates the Merkle trees for up to `limit` recently written keys, in about a microsecond each. Returns whether the
+        trees are up to date now.
+        """
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Lists about `limit` rows of all buckets with start <= position < end. Returns False if too many listings wait (B4).
+        """Lists the checksums of about `limit` records of all buckets with start <= position < end. Returns False if too many
+        listings wait (B4).
 
-        `then` gets pairs (row key, checksum of the record) in any order, or None if the disk could not be read, and the
-        position up to which the list is complete. `wanted` has a byte for each slot, 1 or 0. If it is empty, all slots are
-        wanted, and the leaves of the Merkle tree that lie completely in the range are corrected.
+        `then` gets two arguments. The first is an unordered list of (row key, checksum), or None if the disk could not be
+        read. The second is the position up to which the list is complete.
+
+        `wanted` has a byte for each slot, which is 1 if the slot is to be listed. An empty `wanted` lists all slots. In that
+        case the listing also corrects the Merkle leaves that lie completely in the range.
         """
 
     def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
-        """Hashes the parts of a range within one slot, as the tree hashes its leaves. A part has 2 ** `part_bits` positions.
+        """Splits the positions from `start` to `end` into parts of 2 ** `part_bits` positions, and hashes the records of each
+        part as a Merkle leaf does. The range must lie within one slot.
 
-        `then` gets the hashes of the first parts, as far as about `limit` rows reach, and none if the disk could not be read.
-        Returns False if too many wait (B4).
+        It stops after about `limit` records, and passes the hashes of the finished parts to `then`. That list is empty if the
+        disk could not be read. Returns False if too many listings wait (B4).
         """
 
     def records_in(self, slot: int) -> int:
-        """Returns about how many records the tree of a slot stands for."""
+        """Returns about how many records the Merkle tree covers in this slot."""
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Lists about `limit` rows of the `memory` buckets, which are in no Merkle tree, with start <= position < end (S7).
+        """Lists the checksums of about `limit` records of the `memory` buckets with start <= position < end. No Merkle tree
+        covers these buckets (S7).
 
-        `wanted` and `then` are as for `digests`. Returns False if too many listings wait (B4).
+        `wanted` selects slots, and `then` gets pairs (row key, checksum), both as for `digests`. Returns False if too many
+        listings wait (B4).
         """
 
     def read_range(
         self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
     ) -> bool:
-        """Lists rows of all buckets with start <= position < end together with their records, about `bytes_max` bytes of
-        them.
+        """Lists (row key, record) for the keys of all buckets with start <= position < end, until it has about `bytes_max`
+        bytes of records.
 
-        The records are not checked. For a large collection, and a record above `bytes_max`, it lists only the checksum. The
-        other arguments are as for `digests`. Returns False if too many listings wait (B4).
+        It does not verify the records' checksums. A large collection, or a record above `bytes_max`, is represented by its
+        checksum alone. The other arguments are as for `digests`. Returns False if too many listings wait (B4).
         """
 
     def search(
@@ -358,17 +410,18 @@ class Store(Protocol):
         accepts: Callable[[bytes], bool],
         then: DigestsCallback,
     ) -> bool:
-        """Lists the row keys and checksums of the records in a range of positions for which `accepts` is true.
+        """Lists (row key, checksum) for each record with start <= position < end for which `accepts(record)` is true.
 
-        A worker may call `accepts`, and the records may have been replaced meanwhile. The other arguments are as for
-        `digests`. Returns False if too many listings wait (B4).
+        `accepts` may run in a worker. A listed record may have been replaced by the time `then` gets the list. The other
+        arguments are as for `digests`. Returns False if too many listings wait (B4).
         """
 
     def with_keys(self, bucket: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
-        """Finds the slots that a scan of a bucket may skip, because they have no live key.
+        """Finds the slots that a scan of a bucket may skip, because all their keys are deleted or expired, or they have none.
 
-        Returns three things: a byte for each slot, which is 0 if it may be skipped; the position up to which that holds; and
-        the Merkle roots of the slots that have only dead records. The bytes are empty unless most records are dead.
+        Returns three things. The first has a byte for each slot, which is 0 if the slot may be skipped. The second is the
+        position up to which the slots were examined. The third has the Merkle roots of the skipped slots that have records.
+        Unless most records of the bucket are deleted or expired, the first is empty and no slot may be skipped.
         """
 
     def judge(
@@ -382,80 +435,89 @@ class Store(Protocol):
         wanted: bytes = b"",
         matches: Callable[[bytes], object] | None = None,
     ) -> bool:
-        """Lists about `limit` keys of a bucket with start <= position < end, each with the result of `verdict` for its
-        record.
+        """Calls `verdict` on the records of about `limit` keys of a bucket with start <= position < end, and lists the
+        results. Returns False if too many listings wait (B4).
 
-        `then` gets pairs (row key, verdict) in any order, without those whose verdict is b"", and the position up to which
-        the list is complete. The list may also lack the slots that are not `wanted`, and the keys for which `matches` is
-        false.
+        `then` gets an unordered list of (row key, result), and the position up to which the list is complete. The list omits
+        the keys whose result is b"". It may also omit the slots whose byte in `wanted` is 0, and the keys for which `matches`
+        is false.
 
-        A worker may call `verdict`. It gets None for a record that is damaged, and may for one too large to read along.
-        Returns False if too many listings wait (B4).
+        `verdict` may run in a worker. It gets None in place of a damaged record, and may get None in place of a very large
+        one.
         """
 
     def settle(self, limit: int) -> bool:
-        """Adds up to `limit` written keys to the counts, for two milliseconds at most. Returns whether the counts are up to
-        date.
+        """Updates the buckets' counts of keys and bytes for up to `limit` recently written keys, for two milliseconds at
+        most. Returns whether the counts are up to date now.
         """
 
     def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
-        """Returns the counts of a bucket in the `wanted` slots, or None while some of these slots are not ready (S9).
+        """Returns how many records, keys and bytes a bucket has in the slots whose byte in `wanted` is 1. Returns None while
+        the counts of one of these slots are being rebuilt (S9).
 
-        Writes that `settle` has not added yet are missing. The call takes up to two milliseconds. If `wanted` is empty, it
-        returns the counts of all slots at once, ready or not.
+        The result lacks the recent writes that the method `settle` has not counted yet. The call takes up to two
+        milliseconds. If `wanted` is empty, it returns the total of all slots at once, even during a rebuild.
         """
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], Mapping[int, int]]:
-        """Returns two mappings by slot: a bucket's packed counts, and how many of the counted keys have expired.
+        """Returns two mappings by slot for one bucket.
 
-        The second has the keys that `due` has found expired, and whose records stay for now.
+        The first has the counts of records, keys and bytes, as one integer that `counts.unpack` decodes. The second tells how
+        many of the counted keys the method `due` has found expired, although their records are still stored.
         """
 
     def expired_bytes(self, bucket: bytes) -> Mapping[int, int]:
-        """Returns, by slot, how many of a bucket's counted bytes belong to keys that have expired but are still stored."""
+        """Returns, by slot, how many bytes of a bucket belong to keys that have expired but are still stored."""
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
-        """Looks in the expiry index for records that may be ready for collection, and passes them to `then` (S9).
+        """Looks in the index of expiry times for tombstones and expired records that may be ready for garbage collection, and
+        passes their row keys and checksums to `then` (S9).
 
-        The records may have been replaced meanwhile. Ask one question at a time.
+        A record may have been replaced by the time `then` runs. Do not call this again before `then` has run.
         """
 
     def remains(self, row_keys: Sequence[bytes]) -> list[Remains | None]:
-        """Returns for each row key what tombstone collection needs to know of its record, without a read from the disk.
+        """Returns a `Remains` for each row key: what tombstone collection needs to know of the key's record. It does not read
+        from the disk.
 
-        An entry is None unless the store has lately found that record to be deleted or expired. The `record` in an entry may
-        be shortened, but is enough for `remove_many`.
+        An item is None unless the store has lately found the record to be deleted or expired. `Remains.record` may lack the
+        record's values, but is enough to pass to `remove_many`.
         """
 
     def read_remains(self, row_keys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
-        """Reads records from the disk, bypassing the cache, so that `remains` can answer for the deleted and expired ones.
+        """Reads the records of these keys from the disk, bypassing the cache. Afterwards the method `remains` can describe
+        those that are deleted or expired.
 
-        It calls `then` now or in a later turn.
+        It calls `then` when it is done, at once or in a later turn.
         """
 
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
         """Turns `find_expired` on for the buckets with these numbers, and off for all others (R13)."""
 
     def find_expired(self, until_ms: int, then: ExpiredCallback) -> bool:
-        """Looks for keys of the watched buckets that have expired by `until_ms`. Returns whether more work is waiting.
+        """Looks for keys that have expired by `until_ms`, in the buckets that `watch_expiries` has named. Returns whether
+        more work is waiting.
 
         Call it several times a second, and soon again if it returns True. `then` gets each key at most about a second after
-        its expiry, and perhaps more than once.
+        the key's expiry, and perhaps more than once.
         """
 
     def has_lost(self, slot: int, row_key: bytes) -> bool:
         """Returns whether the key's record counts as damaged now, after a read of one of its pages has failed (S4)."""
 
     def take_unpurged(self) -> list[tuple[int, bytes]]:
-        """Returns the slot and row key of each collection whose read has raised Unpurged since the last call, and forgets
-        them.
+        """Returns the slot and row key of each collection whose read has raised Unpurged since the last call.
 
-        Such a collection cannot be read in bounded memory until the node has dropped its ended members (S10).
+        Such a collection has so many deleted or expired members that it cannot be read in bounded memory. The caller has to
+        get those members removed (S10).
         """
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
-        """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with
-        an empty row key for a place that could not be listed."""
+        """Passes the wall-clock time to the *scrub*, which checks all stored records in the background. Returns (slot, row
+        key) of each record that the scrub has found damaged since the last call.
+
+        An empty row key means that the scrub could not list the keys of that slot.
+        """
 
     @property
     def losses(self) -> Losses: ...
@@ -465,25 +527,26 @@ class Store(Protocol):
 
     @property
     def held(self) -> Collection[bytes]:
-        """Returns the row key prefixes of the flushed or dropped buckets whose data must stay until a backup's snapshot has
-        them (S13).
+        """Returns the row key prefixes of the emptied or dropped buckets whose old data must stay until a snapshot has saved
+        it (S13).
 
-        That includes their Paxos votes and their late writes (late_writes.py).
+        That data includes the Paxos votes on the buckets' keys, and the writes that still wait to be merged into linearizable
+        keys (late_writes.py).
         """
 
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
     ) -> None:
-        """Sets the incarnations of buckets that exist. From now on, only their rows and the hints count.
+        """Tells the store which row key prefixes are in use. A bucket gets a new prefix whenever it is emptied.
 
-        An incarnation is named by the six bytes with which its row keys begin. `fresh` has those that have just begun, and
-        have no rows yet. `void` has ascending ranges of other prefixes (low <= prefix < high), whose rows are removed in the
-        background.
+        From now on, the store ignores all rows except hints and the rows with a prefix in `live`. `fresh` has the prefixes
+        that are new, and have no rows yet. `void` has ascending ranges of obsolete prefixes (low <= prefix < high), whose
+        rows the store removes in the background.
         """
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """Sets the buckets that have the engine `memory`, by their prefixes, with their rules (S7). `fresh` ones have no rows
-        yet.
+        """Tells the store which buckets are `memory` buckets (S7). `rules` maps the row key prefix of each to its settings,
+        such as its size limit. `fresh` has the prefixes that have no rows yet.
         """
 
     @property
@@ -491,22 +554,29 @@ class Store(Protocol):
         """Returns the number of keys in `memory` buckets."""
 
     def spill(self, slot: int, row_key: bytes) -> None:
-        """Turns a record that `victim` has chosen into an ordinary row, which goes to the disk, instead of evicting it."""
+        """Keeps a record that the method `victim` has chosen for eviction, by turning it into an ordinary row that is flushed
+        to the disk.
+        """
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """Returns the slot, row key and record to evict next, or None if all `memory` buckets are within their limits."""
 
     def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """Runs a job that mostly waits for pages in a worker. `then` gets its result, or its exception, in a later turn.
+        """Runs `job`, which mostly waits for pages from the disk, in a worker. `then` gets the job's result, or its
+        exception, in a later turn.
 
-        Many such jobs wait for the disk side by side, and one computes at a time.
+        Many such jobs can wait for the disk at the same time, but only one of them computes at a time.
         """
 
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """Flushes all writes so far, and then runs a job in a worker. `then` gets its result, or the error of either."""
+        """Flushes all writes so far, and then runs `job` in a worker. `then` gets the job's result, or the error with which
+        the flush or the job has failed.
+        """
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""
 
     def end_turn(self) -> bool:
-        """Starts the work for the disk that the turn has collected. Returns whether its background work should run soon."""
+        """Starts the disk operations that were requested during this turn. Returns whether the store has background work that
+        should run soon.
+        """

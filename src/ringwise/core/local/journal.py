@@ -22,7 +22,12 @@ ROW_BYTES_MAX = 16 * 1024  # A larger record begins a new chunk.
 
 
 class Journal:
-    """Puts records into the memtable, collects them during a turn, and appends them to the commit log at its end."""
+    """Puts records into the memtable at once, and appends them to the commit log at the end of the *turn*, the present
+    iteration of the event loop.
+
+    A *row* has a slot, a key, the checksum of the key's previous record (its *base*), and the new record. A *chunk* is a
+    batch of rows, as the log and the messages between nodes carry it.
+    """
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
@@ -39,7 +44,9 @@ class Journal:
         self.on_commit: Callable[[list[bytes]], None] | None = None  # gets all chunks, while keys are tracked (R18)
 
     def log_staged(self, chunk: bytes) -> None:
-        """Adds an encoded chunk to this turn's append to the log. Its records are in the memtable already, by `stage`."""
+        """Queues an encoded chunk for this turn's append to the log. The caller has already put the chunk's records into the
+        memtable, by the method `stage`.
+        """
         self.entries.append(chunk)
         self.turn.asked |= turn_end.LOG
 
@@ -53,11 +60,13 @@ class Journal:
     def store(
         self, slot: int, row_key: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
     ) -> None:
-        """Puts a record into the memtable, and adds it to this turn's append to the log.
+        """Puts a record into the memtable, and queues it for this turn's append to the log.
 
-        `base` is the checksum of the present record, or None if that cannot be read. `first` logs the row before all others
-        of this turn. Hints use that, so that a crash amid the append cannot leave a fallback copy without its hint. `chunk`
-        is the row, if it is encoded already. If PageUnreadable is raised, nothing has changed.
+        `base` is None if the key's previous record cannot be read. `first` logs the row before all others of this turn. Hints
+        use `first`, so that a crash amid the append cannot leave a record that is kept for another node without its hint.
+        `chunk` may give the row in encoded form.
+
+        Raises PageUnreadable if a part of a large collection cannot be read from the disk. Nothing has changed then.
         """
         logged = record if chunk or type(record) is bytes else self._as_logged(slot, row_key, base or b"", record)
         self.stage(slot, row_key, base, record)
@@ -73,10 +82,11 @@ class Journal:
             entries.append(chunk or [row])
 
     def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
-        """Puts the row of a Paxos vote (step_rows.py) into the memtable, and adds it to this turn's append to the log.
+        """Puts `row`, the record of a Paxos vote (step_rows.py), into the memtable, and queues it for this turn's append to
+        the log.
 
-        It skips work that `store` has to do, because such a row is never a large collection, and no blocked command waits for
-        it.
+        It is a faster form of `store`. It needs fewer checks, because a vote is never a large collection, and no blocking
+        command such as BLPOP waits for one.
         """
         # hot path
         self._store.put(slot, row_key, base, row)
@@ -89,11 +99,11 @@ class Journal:
         votes.append((slot, row_key, base, row))
 
     def _as_logged(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> bytes:
-        """Returns the form in which a large record goes into the log: as a delta from the record with the checksum `base`, or
-        whole.
+        """Returns the bytes to log for a large record: only its differences from the record with the checksum `base` if these
+        are known, and otherwise the whole record.
 
-        A large collection that has no such delta is logged as a reference to its pages on the disk, together with the pages
-        that are only in memory (S10).
+        A large collection whose differences are unknown is not written out whole, if it has pages (blocks of members) on the
+        disk. The result then refers to those pages, and contains only the pages that are not on the disk yet (S10).
         """
         state = collection_in(record)
         may_page = state is not None and self._store.writes_pages and may_have_pages(row_key)
@@ -106,10 +116,11 @@ class Journal:
         return encode_head(record, state.trees, generation)
 
     def store_chunk(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """Stores and logs those records of a chunk that were made from this node's present ones. Returns the others'
-        positions.
+        """Stores and logs each row of a chunk whose base matches this node's present record, or whose key has no record here.
+        Returns the indexes of the other rows.
 
-        With `only_absent`, it stores only the records of keys that have none. `encoded` is the chunk as it came in its frame.
+        With `only_absent`, it stores only the rows whose keys have no record. `encoded` has the bytes from which `chunk` was
+        decoded.
         """
         # hot path
         if only_absent:
@@ -129,7 +140,9 @@ class Journal:
         return others
 
     def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
-        """Removes records from the store, and logs the removals. Each row has a slot, a row key and the present record."""
+        """Removes records from the store, and logs the removals. Each item of `rows` has a slot, a row key and the record to
+        remove.
+        """
         # hot path
         for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
             slots, row_keys, present = zip(*of_bucket, strict=True)

@@ -29,7 +29,12 @@ _ROW_KEY_AT = len(LATE) + CHECKSUM_BYTES
 
 
 def written_row(key: bytes) -> bytes:
-    """Returns the row key that a late write has written, given the key of the row in which the late write is kept."""
+    """Returns the row key of the client's key to which a late write belongs. `key` names the separate row that holds the late
+    write.
+
+    A *late write* was acknowledged without Paxos although its key had become linearizable, and is kept aside until the owners
+    agree on it.
+    """
     return key[_ROW_KEY_AT:]
 
 
@@ -49,7 +54,9 @@ class LateWrites:
         self._journal = journal
 
     def keep(self, row_key: bytes, state: bytes) -> None:
-        """Stores an ordinary state of a linearizable key as a late write, in a row of its own, unless that row exists."""
+        """Stores `state`, a record that was written to a linearizable key without Paxos, as a late write. It stores nothing
+        if the same late write is kept already.
+        """
         self._dots.retire(state)  # V2: the agreed state may lack the last dots of this node
         key = LATE + state[:CHECKSUM_BYTES] + row_key
         if state and key not in self.keys:
@@ -57,10 +64,11 @@ class LateWrites:
             self.add(key)
 
     def keep_replaced(self, row_key: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
-        """Keeps the records `local` and `incoming` as late writes, as far as their merge has dropped them for a linearizable
-        record.
+        """Saves as late writes what a merge has discarded. `merged` is the result of merging the records `local` and
+        `incoming`.
 
-        `merged` is the result of that merge. It does nothing for a key that is not linearizable.
+        If one of the two is linearizable, the merge discards the other's writes that were made without Paxos. For a key that
+        is not linearizable, this method does nothing.
         """
         # hot path
         if not (
@@ -76,7 +84,9 @@ class LateWrites:
             self.keep(row_key, state)
 
     def add(self, key: bytes) -> None:
-        """Adds the key of a late write's row to the index in memory, and queues the write for its handover."""
+        """Adds `key`, which names the row of a stored late write, to the set `keys`, and queues the write to be handed over
+        to the owners.
+        """
         if key not in self.keys:
             self.keys.add(key)
             self.queue.append(key)

@@ -31,10 +31,10 @@ class _Queue:
 
 
 class LockedGroups:
-    """The locks that transactions have on groups of keys at this owner, and the operations that wait for them.
+    """The locks that transactions have on groups of keys at this owner, and the operations that wait for these locks.
 
-    Each `delays` method returns whether it will call `again` later. Hot paths first test `may_delay_steps` or
-    `may_delay_sets`.
+    A *group* is the keys that share a lease, such as those with one hash tag. Each `delays_...` method returns True if the
+    operation has to wait, and then calls `again` later. Hot paths first test `may_delay_steps` or `may_delay_sets`.
     """
 
     __slots__ = ("_behind_sets", "_long_steps", "_steps", "locks", "may_delay_sets", "may_delay_steps")
@@ -90,14 +90,14 @@ class LockedGroups:
         return any(lock.delays_sets and name in lock.names for lock in self.locks.values())
 
     def keep_busy(self, lock: GroupLock) -> None:
-        """Marks the slots of the operations that wait for this lock as busy, so that their deadlines stop running (B6)."""
+        """Suspends the timeouts of the operations that wait for this lock, by marking their slots as busy in `LongSteps` (B6)."""
         for name, queue in (*self._steps.items(), *self._behind_sets.items()):
             if queue.end_busy is None and name in lock.names:
                 queue.end_busy = self._long_steps.keep_busy(queue.slot)
 
     def resume(self, room: float = RESUMED_AT_ONCE) -> bool:
-        """Begins about `room` of the waiting operations that no lock delays any more. Returns False if more are left for the
-        next turn.
+        """Starts waiting operations that no lock delays any more, and stops after about `room` of them. Returns False if some
+        are left, so that the caller has to call again.
         """
         for queues in (self._behind_sets, self._steps):
             free = set(queues)

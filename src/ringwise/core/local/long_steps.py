@@ -31,10 +31,10 @@ KEEP_TIMEOUTS = 30  # longer than any deadline of a slow node
 
 
 class LongSteps:
-    """Tracks the slots in which this node or others run a long step: an update, `MULTI` or script that takes several time
-    slices.
+    """Tracks the slots in which this node or another one runs a long step.
 
-    Such a slot is *busy*. Operations that wait in a busy slot do not time out.
+    A *step* is one update, `MULTI` or script. It is *long* if it needs several time slices, between which the event loop does
+    other work. The slot of a long step is *busy*. Operations that wait in a busy slot do not time out.
     """
 
     def __init__(self, slices: Slices, peers: Peers, topology: Topology, config: NodeConfig) -> None:
@@ -52,7 +52,9 @@ class LongSteps:
         peers.timers.add(slices.go_on, slices.wanted)
 
     def run(self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Runs the work of a step in time slices, and returns its result. If the work turns out to be long, its slot is busy."""
+        """Calls `work`, the function of a step, in time slices, and returns its result. If the step turns out to be long,
+        `slot` is busy until the step is done.
+        """
         # hot path
         fiber = current()
         watchers = fiber.watchers
@@ -67,13 +69,15 @@ class LongSteps:
         return self.keep_busy(slot) if fiber.is_long or fiber.waits > SHORT_WAITS_MAX else None
 
     def pause(self, slot: int) -> None:
-        """Suspends the present fiber until a later turn, between two parts of a long step. The slot is busy meanwhile."""
+        """Suspends the calling fiber between two parts of a long step, until a later iteration of the event loop. The slot is
+        busy meanwhile.
+        """
         end = self.keep_busy(slot)
         wait(self._slices.later)
         end()
 
     def keep_busy(self, slot: int) -> Work:
-        """Marks a slot as busy, and returns a function that ends this."""
+        """Marks a slot as busy, and returns a function that removes the mark."""
 
         def end() -> None:
             self._running[slot] -= 1
@@ -86,14 +90,18 @@ class LongSteps:
         return end
 
     def since_ms(self, slot: int, began_ms: float) -> float:
-        """Returns the time from which to count the deadline of a wait in this slot that began at `began_ms`.
+        """Returns the time from which the timeout counts for an operation that has waited in this slot since `began_ms`.
 
-        That is the last time at which the slot was busy, if this is later than `began_ms`.
+        The result is `began_ms` or the last time at which the slot was busy, whichever is later.
         """
         return max(began_ms, self._now.now_ms if slot in self._running else self._busy_ms.get(slot, began_ms))
 
     def any_since_ms(self, began_ms: float) -> float:
-        """Returns the last time at which any slot was busy, or `began_ms` if that is later. A deadline counts from this time."""
+        """Returns the time from which the timeout counts for an operation that has waited since `began_ms`, and may depend on
+        any slot.
+
+        The result is `began_ms` or the last time at which any slot was busy, whichever is later.
+        """
         return self._now.now_ms if self._running else max([began_ms, *self._busy_ms.values()])
 
     def receive(self, link: Link, message: BusySlots) -> None:

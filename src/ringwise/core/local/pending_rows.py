@@ -27,10 +27,11 @@ _LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and keep the tab
 
 
 class PendingRows:
-    """Knows the keys at this owner for which a transaction has accepted changes that are not stored yet.
+    """Tracks the keys with *pending* changes: changes of a transaction that this owner has accepted in a Paxos vote, but has
+    not stored yet.
 
-    These *pending* changes are kept by group: the keys that share a lease, such as those with one hash tag. Hot paths first
-    test whether `groups` is empty.
+    The changes are kept by *group*: the keys that share a lease, such as those with one hash tag. Hot paths first test
+    whether `groups` is empty.
     """
 
     def __init__(self, store: Store, timers: Timers, timeout_ms: float) -> None:
@@ -42,7 +43,9 @@ class PendingRows:
         self._early: list[Callable[[], None]] = []
 
     def begin_loading(self) -> None:
-        """Makes every key count as pending until `end_loading`, because the votes are still being loaded after a start."""
+        """Makes every key count as pending until `end_loading`. After a restart, the node does not know which changes are
+        pending until it has loaded its votes from the disk.
+        """
         self.groups[_LOADING] = b""
 
     def end_loading(self) -> None:
@@ -63,15 +66,17 @@ class PendingRows:
             then()
 
     def has(self, row_key: bytes) -> bool:
-        """Returns whether a transaction on several keys may have a pending change of this key, for which a read has to wait."""
+        """Returns whether a read of this key has to wait, because a transaction on several keys may have a pending change of
+        the key.
+        """
         name = group_row(row_key)
         if (changes := self.groups.get(name)) and _is_among_several(row_key, changes):
             return True
         return _LOADING in self.groups or any(self._lacks(each, row_key) for each in self._unstored.get(name, ()))
 
     def snapshot(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns an iterator over the name and the pending changes of each group. The caller may let other work run between
-        its items.
+        """Returns an iterator over (name, pending changes) of each group. It iterates over a copy, so the caller may let
+        other work run between two items.
         """
         late = ((name, each) for name, all_ in self._unstored.copy().items() for each in tuple(all_))
         return chain(self.groups.copy().items(), late)
@@ -81,10 +86,11 @@ class PendingRows:
         return self.groups.get(name) == changes or (changes in self._unstored.get(name, ()) and self._lacks(changes))
 
     def settle(self, name: bytes) -> None:
-        """Ends the pending changes of a group, because their transaction is over.
+        """Removes the pending changes of the group `name`, because their transaction is over.
 
-        If this node has not stored the changes yet, reads still wait for them for one more request timeout. Otherwise a
-        reader could miss them twice: at another owner just before that owner stored them, and then at this one.
+        If this node has not stored the changes yet, reads still wait for them for one more request timeout. Without that
+        wait, a quorum read could miss the changes at both owners that it asks: at another owner just before that owner stores
+        them, and then at this one.
         """
         if self._lacks(changes := self.groups.pop(name)):
             self._unstored.setdefault(name, deque()).append(changes)
@@ -92,7 +98,9 @@ class PendingRows:
             self._timers.after(self._timeout_ms, partial(self._forget, name))
 
     def _lacks(self, changes: bytes, only: bytes = b"") -> bool:
-        """Returns whether this node may not have stored one of the changes yet. With `only`, it looks at that row key alone."""
+        """Returns whether any of the encoded `changes` may still be missing from this node's store. If `only` is given, it
+        checks just the change of that row key.
+        """
         if len(changes) > DECODED_BYTES_MAX:
             return True
         chunk = decode_chunk(changes)
@@ -112,10 +120,12 @@ class PendingRows:
 
 
 def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, end: int) -> dict[bytes, int]:
-    """Returns the keys that the pending changes of these groups touch, each with its position in the order of SCAN.
+    """Returns the keys that unfinished transactions are about to change, each with its *position*, the number by which SCAN
+    orders keys.
 
-    It takes only the keys of the bucket with this `prefix`, with start <= position < end. Within `Slices.run`, it lets other
-    work run from time to time.
+    `groups` has pairs from `PendingRows.snapshot`: the name of a group of keys, and its encoded changes. The result has only
+    keys of the bucket with this `prefix`, with start <= position < end. Within `Slices.run`, the function lets other work run
+    from time to time.
     """
     slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
     changed = (
@@ -132,10 +142,11 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
 
 
 def _is_among_several(row_key: bytes, changes: bytes) -> bool:
-    """Returns whether pending changes concern this key together with other keys, so that a read of it has to wait.
+    """Returns whether `changes`, the encoded writes of an unfinished transaction, concern this key together with other keys.
+    If so, a read of the key has to wait for the transaction.
 
-    That always holds for changes too large to decode. It also holds for an intent, the prepared changes of a two-phase
-    commit, which guards even the keys of its group that were only read. Internal keys, such as the stored reply to a
+    The result is always True for changes that are too large to decode. It is also True for the prepared changes of a
+    two-phase commit, because these protect even keys that were only read. Internal keys, such as the stored reply to a
     forwarded command (R19), do not count as other keys, because no client reads them.
     """
     if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):

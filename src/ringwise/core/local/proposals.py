@@ -12,9 +12,11 @@ Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
 def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
-    """Removes the key's entry from `proposals`, the changes of this node that wait for the owners' agreement.
+    """Removes the key's entry from `proposals`, which maps each key to the records before and after a change that waits for
+    the owners' agreement.
 
-    It does so only if the entry's new record is `after`, because a later proposal may have taken its place.
+    It removes the entry only if its second record is `after`. Otherwise the entry belongs to a later change of the key, and
+    has to stay.
     """
     # hot path
     if row_key in proposals and proposals[row_key][1] is after:
@@ -22,10 +24,12 @@ def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
 
 
 def has_found(proposals: Proposals, row_key: bytes, record: bytes, greater_stamp: int) -> bool:
-    """Returns whether an update that this node has proposed for the key comes after the SET in `record` (V5).
+    """Returns whether this node's proposed update of the key is ordered after the SET that has written `record` (V5).
 
-    That is so if the update has read that SET. It is also so if the update has read a later write that replaced the SET, and
-    whose stamp is below `greater_stamp`. That is the stamp of the version which now wins over the SET.
+    `proposals` has the updates that wait for the owners' agreement, each with the record that it has read. The result is True
+    if the update has read the SET's value. It is also True if the update has read a write that replaced the SET, provided
+    that this write's timestamp is below `greater_stamp`. `greater_stamp` is the timestamp of the version that now wins over
+    the SET.
     """
     if row_key not in proposals:
         return False

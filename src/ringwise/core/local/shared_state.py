@@ -85,7 +85,12 @@ class SharedState:
 
 
 class NodeProtocol:
-    """The base class of a node's protocols. It gives each of them the parts of the shared state as attributes."""
+    """The base class of a node's protocols, such as reads, writes and repair. It gives each of them the parts of the shared
+    state as attributes.
+
+    The *topology* is the agreed document that lists the cluster's members, buckets and owners. Its version number is the
+    *epoch*.
+    """
 
     # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
     __slots__ = (
@@ -115,17 +120,18 @@ class NodeProtocol:
         self._long_steps = shared.long_steps
 
     def _refuse_epoch(self, epoch: int) -> int:
-        """Returns 0 if `epoch` is that of this node's topology, and otherwise the code with which to refuse the request (T5).
+        """Returns 0 if `epoch`, which a peer's request carries, is this node's own. Otherwise returns the code with which to
+        refuse the request (T5).
 
-        The code is BEHIND if this node's topology is older, and STALE if the sender's is.
+        The code is BEHIND if this node's topology is older, and STALE if the peer's is.
         """
         if epoch == self._topology.epoch:
             return 0
         return messages.BEHIND if epoch > self._topology.epoch else messages.STALE
 
     def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
-        """Returns the nodes sorted by distance: first those in this data centre, in their order, then the others by round
-        trip.
+        """Returns the nodes sorted by distance. Those in this data centre come first, in the given order. The others follow
+        by their round-trip time.
         """
         distant = self._topology.distant
         round_trips_ms = self._peers.round_trips_ms
@@ -137,16 +143,18 @@ class NodeProtocol:
         return self._config.request_timeout_ms * self._now.timeout_factor
 
     def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
-        """Returns after how many milliseconds an answer of these nodes counts as slow.
+        """Returns how many milliseconds to wait for an answer from these nodes before asking further nodes.
 
-        That is longer while this node is slow itself, and if one of the nodes is in another data centre.
+        The time is longer while this node is slow itself, and if one of the nodes is in another data centre.
         """
         distant = self._topology.distant.intersection(nodes)
         way_ms = max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
         return self._config.hedge_ms * self._now.slowness + way_ms
 
     def _observe(self, stamp: int) -> bool:
-        """Advances this node's clock past another member's stamp. Returns False instead if the stamp is too far ahead (V7)."""
+        """Advances this node's hybrid logical clock past a timestamp from another member, and returns True. If the timestamp
+        is too far in the future, it leaves the clock alone and returns False (V7).
+        """
         try:
             self._clock.observe(stamp, self._now.wall_ms)
         except StampTooFar:

@@ -33,9 +33,10 @@ DISK, PROBES = "disk", "probes"
 
 
 class SlowMembers(NodeProtocol):
-    """Finds the members whose disks or answers are slow, and notes them in `Topology.slow`, so that they are asked last.
+    """Finds the members whose disks or answers are slow, and lists them in `Topology.slow`, so that they are asked last.
 
-    It calls `keep_order` when operations may go to other owners than before (B1).
+    A member that has lately been slow to answer is a *suspect*. A *round of probes* pings all suspects to measure their
+    delays. When the list changes, operations may go to other owners than before, so this class then calls `keep_order` (B1).
     """
 
     def __init__(self, shared: SharedState, keep_order: Work) -> None:
@@ -104,11 +105,11 @@ class SlowMembers(NodeProtocol):
             self._keep_order()
 
     def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
-        """Counts one round of probes for or against each suspected member, and names in the node's status those that have
-        long been slow.
+        """Updates each suspect's count of slow rounds with `delays_ms`, the result of one round of probes. The node's status
+        names the suspects whose count has reached NOTED_ROUNDS.
 
-        A member with a narrow link may look quick as soon as it is asked last, and so gets little traffic. So a quick round
-        does not reset its count, but lowers it by at most one.
+        A quick round does not reset a count, but lowers it by at most one. The reason is that a member with a narrow link
+        gets little traffic once it is asked last, and then may look quick.
         """
         names = []
         can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX

@@ -40,9 +40,10 @@ _decoder = msgspec.msgpack.Decoder(StoredStep)
 
 
 def encode_row(step: StoredStep) -> bytes:
-    """Encodes an acceptor's Paxos vote as a plain record for the store.
+    """Encodes an acceptor's Paxos vote as a record that the store can hold.
 
-    The record has a dummy version, because such rows are never merged: each replaces the one before.
+    The record format requires a version, so the record gets a dummy one. No real version is needed, because stored votes are
+    never merged: each replaces the one before.
     """
     return records.with_checksum(_HEAD + _encoder.encode(step))
 
@@ -57,10 +58,11 @@ def row_key_of(lane: bytes) -> bytes:
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
-    """Returns the Paxos votes in a stored row, each with its lane: the name of the sequence of ballots to which it belongs.
+    """Returns the Paxos votes in a stored row as pairs (lane, vote). A *lane* names one sequence of ballots, on one group of
+    keys that share a lease.
 
-    `lane` comes from the row's key. If it begins with JOINT, the row has one vote for each group of keys of a transaction.
-    Any other row has one vote.
+    The argument `lane` is taken from the row's key. If it begins with the marker JOINT, the row belongs to a transaction
+    across groups, and has one vote for each group. Any other row has one vote.
     """
     step = decode_row(row)
     if not lane.startswith(JOINT):
@@ -71,10 +73,10 @@ def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
 
 
 def with_change(record: bytes, change: bytes) -> bytes:
-    """Returns what a key's record would be if a change that is still waiting for the owners' agreement took effect.
+    """Returns what a key's record would be if `change`, a write that still waits for the owners' agreement, took effect.
 
-    Returns the record unchanged if the change cannot be applied here: if it is a stub, a placeholder for a large value, or a
-    delta of a collection that this node has evicted.
+    Returns `record` unchanged in two cases in which the write cannot be applied here. In the first, `change` is only a
+    placeholder for a large value. In the second, it has only the differences to a collection that this node has evicted.
     """
     if is_stub(change):  # V11: the caller has to see whether the record has it
         return record
@@ -88,11 +90,10 @@ def with_change(record: bytes, change: bytes) -> bytes:
 
 
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
-    """Returns the record, marked as having seen a patch, if a SET has replaced the string that the patch edits. Otherwise
-    returns b"".
+    """Handles a *patch*, the edits of a large string such as an APPEND, that arrives after a SET has replaced the string.
+    Returns `record` with the patch's writes added to its version vector. Returns b"" if no SET has replaced the string.
 
-    A patch has the edits of a large string, such as an APPEND. The result has the dots of the patch in its version vector, by
-    which the leaseholder finds out that its updates were finished (inquiry.py).
+    From that version vector, the node that has made the edits can tell that they need not be repeated (inquiry.py).
     """
     seen = versions.seen_dots(head := patches.head_in(patch))
     value = versions.newest(records.head_of(record))
@@ -106,11 +107,11 @@ def _as_replaced(record: bytes, patch: bytes) -> bytes:
 
 
 def as_late_write(change: bytes) -> bytes:
-    """Returns the record to keep for a pending change that was made without knowing that its key has become linearizable
-    (V10).
+    """Converts `change`, a proposed write whose author did not know that the key has become linearizable, into a record of
+    its own (V10). The caller keeps that record until the owners have agreed on it (late_writes.py).
 
-    That record becomes a late write (late_writes.py). Returns b"" if the change has no value of its own: if it only has the
-    edits of a large string (a patch), or is a placeholder for a large value (a stub).
+    Returns b"" if `change` contains no complete value: if it only has the edits of a large string, or is a placeholder for a
+    large value.
     """
     if patches.is_patch(change) or is_stub(change):
         return b""

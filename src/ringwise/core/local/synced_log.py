@@ -16,7 +16,10 @@ from ringwise.core.turn_end import TurnEnd
 
 
 class SyncedLog:
-    """Delays answers until the writes that they rest on are synced to the disk. The answers keep their order."""
+    """Delays answers until the writes that they depend on are synced to the disk. The answers keep their order.
+
+    A *turn* is one iteration of the event loop. Its writes are appended to the commit log at its end.
+    """
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
@@ -28,21 +31,25 @@ class SyncedLog:
         turn.on(turn_end.SYNCED_ANSWERS, self.go_on)
 
     def note(self) -> None:
-        """Notes that this turn stores something that has to be on the disk before any later callback of `after` runs."""
+        """Marks this turn's writes as ones that answers depend on. A callback that is passed to `after` in this turn or later
+        waits until these writes are on the disk.
+        """
         if not self._is_noted:
             self._is_noted = True
             self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def after(self, then: Work) -> None:
-        """Calls `then` when all writes for which `note` was called are on the disk, or the log has failed.
+        """Calls `then` when the writes of each turn so far that has called `note` are on the disk, or when the commit log has
+        failed.
 
-        That is at the end of this turn at the earliest.
+        The call comes at the end of this turn at the earliest.
         """
         self._new.append(then)
         self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def go_on(self) -> None:
-        """Starts a sync if new callbacks need one, and runs the callbacks whose writes are synced.
+        """Runs the callbacks given to `after` whose writes are on the disk by now. Starts a sync if newly added callbacks
+        need one.
 
         It runs at the end of a turn, after the append to the commit log.
         """

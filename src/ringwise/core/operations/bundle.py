@@ -16,8 +16,10 @@ decode_replies = msgpack.Decoder(list[bytes]).decode
 
 
 class Bundle(Step, kw_only=True):
-    """Several commands on one key that run as one step. Its outcome lists the replies of the first commands, and any further
-    ones have not run.
+    """Several commands on one key that run together, under one lease, and make one write.
+
+    The result is a list of their replies. If the replies grow too large, the list ends early, and the remaining commands have
+    not run.
     """
 
     steps: Sequence[Step]  # each has one argument, and replies with its error if it has one
@@ -35,7 +37,7 @@ class Bundle(Step, kw_only=True):
         return [each for step in self.steps for each in step.parts()]
 
     def names(self) -> None:
-        """Returns None, because the commands may use any member of a collection."""
+        """Returns None in place of a list of the collection members that the commands use, because they may use any member."""
 
     def run(self, working_copy: WorkingCopy) -> bytes:
         replies = []

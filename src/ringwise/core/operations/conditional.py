@@ -32,8 +32,10 @@ def set_if(
     keeps_expiry: bool = False,
     returns_old: bool = False,
 ) -> tuple[bool, bytes | None]:
-    """Sets the value if the condition is met. Returns whether it was met, and the old value if `returns_old` is set and there
-    was one.
+    """Sets the key to `value` if `condition`, such as NX, XX or equality with `expected`, is met.
+
+    Returns whether the condition was met, and the old value. The old value is None if the key had none, or if `returns_old`
+    is false.
     """
     old = working_copy.string() if returns_old else None
     if is_met := _meets(working_copy, condition, expected):

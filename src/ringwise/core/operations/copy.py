@@ -57,8 +57,11 @@ _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
 def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
-    """Returns the content of a record as the flat `values` that `place` takes. `version` is the record's visible version,
-    which tells its type. It pauses if there are many values (B6).
+    """Returns what a client sees of a record, as a flat list from which the function `place` builds a copy: a string's value,
+    a set's members, a hash's fields and values, and so on.
+
+    `version` is the version that a read of the record returns, and tells the key's type. If there are many values, the
+    function lets other work run from time to time (B6).
     """
     if version.content_type == sets.MEMBER:
         return [name for (name,) in _in_order(zip(versions.members(record, wall_ms) or ()))]
@@ -75,7 +78,9 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
 
 
 def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
-    """Returns the entries of a list, each with its position, as `place` takes them with the flag WITH_POSITIONS."""
+    """Returns the elements of the list in `record`, each encoded together with the sort key that fixes its place in the list.
+    The function `place` takes these values if its `flags` are WITH_POSITIONS.
+    """
     all_ = elements(record, wall_ms)
     return [each.value for each in paced(all_.each_entry(), COPIED_AT_ONCE)] if all_ else []
 
@@ -92,8 +97,8 @@ def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
 
 
 def _place_fields(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Replaces the key by a hash whose fields have expiries. `values` has the pairs of field and value, and then the encoded
-    expiries.
+    """Replaces whatever the key holds by a hash whose fields have expiries. `values` alternates fields and values, and has
+    one last item that encodes the expiries.
     """
     new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(_decode_expiries(values[-1]), AT_ONCE)]
     store_all(working_copy, HASH, bytes_max, *values[:-1])
@@ -148,9 +153,11 @@ def read_context(record: bytes) -> bytes:
 
 
 def forget(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes from the source of a RENAME the versions that `context` has seen, and keeps later ones. It normally writes a
-    tombstone. If that would hide a later value, it writes a member tombstone instead, which replaces the same versions but
-    does not mark the key as deleted.
+    """Deletes those versions of a RENAME's source key that the causal `context` covers, and keeps later ones.
+
+    It normally writes a tombstone. If a value was written later, a tombstone could hide that value. The function then writes
+    the kind of marker that removes members of a collection. That marker replaces the same versions, but does not mark the key
+    as deleted.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     siblings = versions.living_versions(working_copy.record)
@@ -167,9 +174,11 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def move_out(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes from the source of a RENAME the versions that `context` has seen. If the key has been incremented since, it
-    deletes all versions, and the caller has to copy the record from before this step to the target again. Raises OverLimit if
-    the record exceeds RECORD_BYTES_MAX.
+    """Deletes those versions of a RENAME's source key that the causal `context` covers, which are the versions that were
+    copied.
+
+    If the key has been incremented since the copy, it deletes all versions. The caller then has to copy the record, as it was
+    just before this call, to the target again. Raises OverLimit if the record exceeds RECORD_BYTES_MAX.
     """
     if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)
@@ -180,8 +189,10 @@ def move_out(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def has_later_increments(record: bytes, context: bytes) -> bool:
-    """Returns whether the record has increments that `context` has not seen, and no later value. Such increments add to what
-    a RENAME has copied, so if they stayed at the source, they would be lost or count twice.
+    """Returns whether the record was incremented, but not overwritten, after the read that gave the causal `context`.
+
+    RENAME has to move such increments to its target, because they add to the value that it has copied. If they stayed at the
+    source, they would be lost or count twice.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     if any(map(is_value, unseen([*versions.living_versions(record)], DotSet(seen)))):
@@ -190,8 +201,8 @@ def has_later_increments(record: bytes, context: bytes) -> bool:
 
 
 def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
-    """Returns the versions of a record that the context `seen` does not cover. Of a large collection, it usually reads only
-    the pages that have such versions.
+    """Returns the versions of a record that the causal context `seen` does not cover. For a large collection, it usually
+    reads only the disk pages that have such versions.
     """
     if (state := as_indexed(record)) is None:
         return unseen(records.unpack(record).siblings, DotSet(seen))

@@ -38,8 +38,10 @@ _FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
 
 
 class _Sum(Struct, gc=False):
-    """Increments of a counter that are not in the record yet. They are written as one contribution, which replaces this
-    actor's last one.
+    """Increments of a counter that are not in the record yet.
+
+    A counter's record has one running total for each writer. The increments are written as one new total, which replaces this
+    node's previous one.
     """
 
     tag: bytes
@@ -83,8 +85,11 @@ def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False
 
 
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
-    """Returns a pending increment by `amount` for the common kind of counter, which has only whole increments, was never set,
-    and has not expired. Its `number` is the value before the increment. Returns None for any other record.
+    """Returns a `_Sum`, an increment by `amount` that is not written yet, if `record` is absent or a simple counter. Returns
+    None for any other record.
+
+    A simple counter has only integer increments, was never SET, and has not expired. The `number` of the result is the
+    counter's value before the increment.
     """
     # hot path
     number = 0
@@ -103,11 +108,14 @@ def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
 
 
 def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, counter: int) -> bool:
-    """Adds an amount to a counter exactly once, for RW.INCR. Returns True if the increment with this `counter` of the session
-    was applied before, and False if it is applied now. Raises SequenceGap if an earlier one is missing.
+    """Adds an amount to a counter exactly once, for RW.INCR. The client numbers the increments of its `session`
+    consecutively, and `counter` is the number of this one.
 
-    The session and the `counter` form the dot of the new version, so a repeated increment has the same dot. If two nodes
-    write that increment at the same time, both versions are kept, but only one is counted.
+    Returns True if this increment was applied before, and False if it is applied now. Raises SequenceGap if an earlier
+    increment of the session is missing.
+
+    `session` and `counter` form the id of the new version, so a repeated increment has the same id. If two nodes write that
+    increment at the same time, both versions are kept, but only one is counted.
     """
     actor = session_actor(session)
     record = working_copy.record
@@ -131,8 +139,8 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
 
 
 def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
-    """Returns the versions of the key, and the visible value to which an increment adds. Raises WrongType for a collection or
-    a HyperLogLog.
+    """Returns the key's versions, and the value that a client would read now, to which an increment adds. Raises WrongType if
+    the key holds a collection or a HyperLogLog.
     """
     record = working_copy.record
     siblings = (
@@ -148,10 +156,11 @@ def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
 
 
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that remain of an expired value, which the next increment replaces.
+    """Returns those of a key's versions (`siblings`) that are left over from an expired value. The next increment replaces
+    them.
 
-    Two nodes can have written the same increment of a session, with the same dot (V9). If one of those versions counts, the
-    other is kept too.
+    `value` has the versions that make up the present counter. A version with the same id as one of those is no leftover. Such
+    a duplicate arises when two nodes write the same RW.INCR (V9).
     """
     if value.base is not None or len(siblings) == len(value.contributions) + (value.expiry_ms > 0):
         return []

@@ -20,10 +20,11 @@ def is_commit(record: bytes) -> bool:
 
 
 def decide(working_copy: WorkingCopy, commits: int, incarnation: bytes = b"") -> bool:
-    """Writes a transaction's decision to commit or abort, unless the key has a decision already. Returns whether the decision
-    that stands is a commit.
+    """Stores whether a transaction commits or aborts, under the key that is reserved for this decision. An earlier decision
+    stays in force. Returns whether the decision in force is a commit.
 
-    Raises Flushed if the bucket's `incarnation` has changed. The new one lacks the decision, so its answer would be a guess.
+    `incarnation` is the key prefix that the bucket had when the transaction began. Raises Flushed if the prefix has changed,
+    which means that the bucket was emptied. An earlier decision would be gone then, so any result would be a guess.
     """
     if incarnation not in (b"", working_copy.bucket.prefix):
         raise Flushed

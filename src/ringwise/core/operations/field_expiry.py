@@ -28,8 +28,8 @@ def is_past(working_copy: WorkingCopy, expiry_ms: int) -> bool:
 def fields_expire(
     working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, condition: int, names: Sequence[bytes]
 ) -> list[int]:
-    """Sets the expiry of these fields of a hash, and returns Redis's reply code for each. An expiry of 0 removes theirs, and
-    one in the past deletes the fields.
+    """Sets the expiry of the fields `names` of a hash, and returns Redis's reply code for each field. An `expiry_ms` of 0
+    removes the fields' expiries, and a time in the past deletes the fields.
     """
     replies: list[int] = []
     if len(names) > FIELDS_AT_ONCE:
@@ -68,8 +68,8 @@ def _meets(condition: int, old_ms: float, new_ms: int) -> bool:
 
 
 def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs: Sequence[bytes]) -> None:
-    """Sets fields of a hash together with their expiry, for HSETEX. `pairs` alternates fields and values. `expiry_ms` may be
-    0 for none, or KEEP to keep each field's own.
+    """Sets fields of a hash together with their expiry, for HSETEX. `pairs` alternates fields and values. An `expiry_ms` of 0
+    means no expiry, and KEEP leaves each field's present expiry in place.
     """
     if not expiry_ms or is_past(working_copy, expiry_ms):
         hash_set(working_copy, 0 if expiry_ms else bytes_max, *pairs)
@@ -96,10 +96,10 @@ def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs:
 
 
 def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
-    """Removes up to FIELDS_AT_ONCE fields of a hash that had expired by `until_ms`, and returns whether more are left (V8).
+    """Removes up to FIELDS_AT_ONCE fields of a hash that had expired by `until_ms`, and returns whether more such fields are
+    left (V8).
 
-    It runs on the merged records of all owners, so no increment is still to come, and an incremented field needs no marker
-    that would cancel a late increment. A hash whose fields have all expired is left to be collected as a whole.
+    If all fields have expired, it removes none, because garbage collection removes the whole key.
     """
     state = versions.expiring_hash(working_copy.record)
     if state is None or state.expiries is None or not working_copy.exists():
@@ -109,14 +109,18 @@ def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
     due = islice(state.expiries.names_from(0), min(count, FIELDS_AT_ONCE))
     if not (gone := [each for name in due if not fields.of(name).exists for each in state.rows[name]]):
         return False
+    # This runs on the merged records of all owners, so no increment is still to come. An incremented field therefore needs no
+    # marker that would cancel a delayed increment.
     new, tombstones = fields.new_tombstone(fields.cut, always=True)
     working_copy.write_each(new, [*tombstones, *gone])
     return count > FIELDS_AT_ONCE
 
 
 def end_with_last_field(working_copy: WorkingCopy) -> bool:
-    """Clears the key's expiry if it belongs to a hash whose fields have all expired, and returns whether it did. A counter or
-    a HyperLogLog that is created next must not inherit that expiry.
+    """Clears the key's own expiry if the key is a hash whose fields have all expired, and returns whether it did.
+
+    Such a hash counts as absent. So a counter or a HyperLogLog that is created under the key must not inherit the hash's
+    expiry.
     """
     state = versions.expiring_hash(working_copy.record)
     if state is None or not collection_expiry(state.others, working_copy.wall_ms):

@@ -56,8 +56,10 @@ def no_step(bucket: Bucket, reason: str) -> NoStep:
 
 
 class WorkingCopies:
-    """The working copies of all keys that a step uses, with savepoints for undo. They all see the same time. A subclass
-    implements `open`.
+    """The working copies of all keys that a step uses, with savepoints for undo. A subclass implements `open`.
+
+    A *step* is one update, `MULTI` or script. A *working copy* holds a key's record while the step changes it. All working
+    copies of a step see the same time.
     """
 
     is_sloppy = False  # a fallback node has counted for a read (R2)
@@ -72,22 +74,25 @@ class WorkingCopies:
         self._uses: list[dict[bytes, tuple[WorkingCopy, bytes]]] = [{}]
 
     def open(self, key: bytes, changes: bool) -> WorkingCopy:
-        """Returns the working copy of a key, without noting it for undo. `changes` says that the caller may change it. Raises
-        Interrupted if the step cannot use the key now, as this base class always does.
+        """Returns the working copy of a key, without saving its record for `undo`. `changes` is true if the caller may change
+        the key.
+
+        Raises Interrupted if the step cannot use the key now. This base class always raises it.
         """
         raise OutOfReach(self.bucket, key)
 
     def keys(self) -> list[bytes]:
-        """Returns all keys that exist in the bucket, or raises a Failure if they cannot be listed, as this base class always
-        does.
+        """Returns all keys that exist in the bucket. Raises a Failure if they cannot be listed, which is always so in this
+        base class.
         """
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """Returns the working copy of a key, and notes its record for `undo` at the first use since the last savepoint.
+        """Returns the working copy of a key. At the key's first use since the last savepoint, it saves the key's record for
+        `undo`.
 
-        Successive changes of a collection stay pending and become one write, as long as they are few enough to write quickly
-        (B5).
+        `changes` is true if the caller may change the key. Successive changes of a collection are buffered in the working
+        copy and become one write, as long as they are few enough to write quickly (B5).
         """
         # hot path
         working_copy = self.open(key, changes)
@@ -106,14 +111,14 @@ class WorkingCopies:
         return len(self._uses) - 1
 
     def undo(self, savepoint: int) -> None:
-        """Drops the changes since the savepoint. The keys still count as used."""
+        """Reverts all changes since the savepoint. The method `used` still lists the keys that were changed."""
         for uses in reversed(self._uses[savepoint:]):
             for working_copy, record in uses.values():
                 working_copy.record = record
 
     def used(self, savepoint: int) -> dict[bytes, tuple[bytes, bytes]]:
-        """Returns the keys that were used since the savepoint, each with its record at the savepoint and its record now. It
-        may pause.
+        """Returns the keys that were used since the savepoint, each with its record at the savepoint and its record now. If
+        there are many keys, it lets other work run from time to time.
         """
         since = reversed(self._uses[savepoint:])
         return {
@@ -168,24 +173,28 @@ class _Attempt(_OneWorkingCopy):
 
 
 class WideStep(Step):
-    """A step that may use any key of its group. Its outcome is a reply."""
+    """A step (one `MULTI`, script or command) that may use any key of its *group*: the keys that share one lease, such as
+    those with one hash tag.
+
+    The step changes *working copies*, which hold the keys' records until it is done. Its result is the reply to the client.
+    """
 
     _arguments: Arguments
     key: bytes  # any key of the group
     is_several: bool  # type: ignore[misc]
 
     def names(self) -> None:
-        """Returns None, because the step may use any member of a collection."""
+        """Returns None in place of a list of the collection members that the step uses, because it may use any member."""
 
     def run_in(self, working_copies: WorkingCopies) -> bytes:
-        """Runs the step on the working copies of its group, and returns its reply. If it raises anything, the caller undoes
-        its changes.
+        """Runs the step on the working copies of its group, and returns the reply. If this method raises an exception, the
+        caller has to undo the step's changes.
         """
         raise NotImplementedError
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """Runs the step on the working copy of `key` alone, and returns its reply. If the step needs another key, it is
-        undone, and OutOfReach is raised.
+        """Runs the step on the working copy of `self.key` alone, and returns the reply. If the step needs another key, this
+        method undoes the step's changes, and raises OutOfReach.
         """
         working_copy.is_unbounded = True
         working_copies = _Attempt(self.key, working_copy)

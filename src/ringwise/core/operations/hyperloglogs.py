@@ -9,8 +9,8 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def estimate_add(working_copy: WorkingCopy, added: bytes) -> bool:
-    """Merges the HyperLogLog `added` into the key's, and returns whether that has changed the key. The union replaces all
-    known versions.
+    """Merges the HyperLogLog `added` into the HyperLogLog that the key holds, and returns whether that has changed the key.
+    The union is written as one version, which replaces the key's earlier values.
     """
     present = versions.hyperloglog_value(working_copy.record, working_copy.wall_ms)
     if present is not None and hyperloglog.covers(present, added):

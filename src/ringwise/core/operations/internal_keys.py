@@ -13,8 +13,10 @@ is_temporary = re.compile(rb"%b[0-9a-f]{%d}\Z" % (TEMPORARY, TEMPORARY_DIGITS)).
 
 
 def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
-    """Returns the key of a transaction's decision. `run` has the id and the incarnation of the client's node, and `chance` is
-    a random number.
+    """Returns the internal key under which a transaction's decision to commit or abort is stored.
+
+    Three values make the key unique. `run` identifies the coordinating node and its present process, `stamp` is a timestamp
+    from that node, and `chance` is a random number.
     """
     return b"decision:%b:%x:%x" % (run.hex().encode(), stamp, chance)
 
@@ -24,8 +26,10 @@ def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
 
 
 def origin_of(key: bytes) -> tuple[bytes, int] | None:
-    """Returns the `run` (the node's id and incarnation) and the stamp in the key of a decision or a receipt, or None for any
-    other key.
+    """Returns which node process has made an internal key, as that process's id, and the timestamp at which it did so.
+    Returns None for a key that is not internal.
+
+    An *internal key* stores a transaction's decision to commit or abort, or the reply to a forwarded command.
     """
     match = is_internal_key(key)
     return (bytes.fromhex(match[1].decode()), int(match[2], 16)) if match else None

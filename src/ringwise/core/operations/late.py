@@ -32,8 +32,11 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def with_late(state: bytes, late: bytes) -> bytes:
-    """Returns the state of a linearizable key after an ordinary write `late` has reached it. A late value takes effect unless
-    the key has a later one, and members and increments merge. Applying the same late write again changes nothing.
+    """Merges `late`, a record that was written without Paxos, into `state`, the record of a linearizable key, and returns the
+    result.
+
+    A value in `late` takes effect unless the key has a newer value. Collection members and counter increments are merged.
+    Merging the same `late` again changes nothing.
     """
     if versions.has_seen_all(state, late):
         return state
@@ -48,9 +51,11 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
-    """Returns the state of a linearizable key after the ordinary write `late` has reached it, if either of the two has a
-    large collection. To decide which versions survive, it looks at one member of each large collection, so that none has to
-    be read whole.
+    """Merges `late`, a record that was written without Paxos, into `state`, the record of a linearizable key, and returns the
+    result. It handles the case that one of the two records is a large collection.
+
+    To decide which versions survive, it lets one member stand for each large collection. So it never has to hold a whole
+    collection in memory.
     """
     merged = versions.merge(
         state, versions.with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
@@ -94,9 +99,11 @@ def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
 def _kept(
     kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
 ) -> list[Sibling]:
-    """Returns the versions that a linearizable key keeps after an ordinary write has reached it late. `kept` has the merged
-    versions of both. Before that write, the key had the versions `agreed`, and had `seen` these dots. `is_in_late` tells
-    whether the write has a given version.
+    """Returns the versions that a linearizable key keeps when a write that was made without Paxos is merged into it.
+
+    `kept` has the candidates, which result from a plain merge of the key's record with the write. `agreed` has the key's
+    versions before that merge. `seen` has the ids of all versions that the key had seen by then. `is_in_late` tells whether a
+    version is part of the write.
     """
     new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
@@ -112,8 +119,8 @@ def _kept(
 
 
 def _is_after(version: Sibling, value: Sibling) -> bool:
-    """Returns whether a version still counts beside the key's newest `value`, because it is a later member, expiry or
-    increment.
+    """Returns whether `version` survives beside `value`, the key's newest value or tombstone. It survives if it is a
+    collection member, an expiry or an increment that was written after `value`.
     """
     if version.content_type == CONTRIBUTION and not version.value.startswith((base_tag(value), b"\0")):
         return value.tombstone and version.flags > value.stamp  # its counter began later (V9)
@@ -121,8 +128,8 @@ def _is_after(version: Sibling, value: Sibling) -> bool:
 
 
 def _replaces(version: Sibling, value: Sibling) -> bool:
-    """Returns whether `version` overrides `value`, by being a later value or member. Between two values with the same stamp,
-    the actor decides (V6).
+    """Returns whether `version` overrides `value`, because it is a newer value or a newer member of a collection. If two
+    values have the same timestamp, the ids of their writers decide (V6).
     """
     if is_value(version):
         return age_key(version) > age_key(value)
@@ -145,8 +152,11 @@ def _of_last_type(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> None:
-    """Merges an ordinary write that has arrived late into a linearizable key. Its versions keep their dots and stamps. Raises
-    Flushed if the bucket's `incarnation` has changed.
+    """Merges `late`, a record that was written without Paxos, into the working copy of a linearizable key. The versions in
+    `late` keep their ids and timestamps.
+
+    `incarnation` is the key prefix that the bucket had when `late` was written. Raises Flushed if the prefix has changed,
+    which means that the bucket was emptied.
     """
     if incarnation != working_copy.bucket.prefix:
         raise Flushed
@@ -155,9 +165,11 @@ def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> No
 
 
 def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
-    """Drops the versions that mark these members of a collection as removed. The caller has made sure that no delayed
-    increment, which those versions would have to cancel, can still arrive (V8). `pairs` alternates members and the digests of
-    their versions. A member whose digest has changed stays.
+    """Drops the tombstones of some removed members of a collection. `pairs` alternates the name of a member and a digest of
+    that member's versions. A member whose digest has changed since is skipped.
+
+    These tombstones serve to cancel delayed increments of the members. So the caller must have made sure that no such
+    increment can still arrive (V8).
     """
     digests = zip(pairs[::2], pairs[1::2], strict=True)
     if names := [name for name, digest in digests if versions.digest_of_member(working_copy.record, name) == digest]:

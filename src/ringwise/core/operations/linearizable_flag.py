@@ -25,15 +25,19 @@ def has_expired(state: bytes, at_ms: int) -> bool:
 
 
 def ended(state: bytes, dots: DotSource) -> bytes:
-    """Returns the state with a tombstone in the place of its value, as after an expiry. The tombstone's stamp is just above
-    the value's, so a newer SET that reaches the key only afterwards still takes effect.
+    """Returns the record `state` with its value replaced by a tombstone, to make an expiry permanent.
+
+    The tombstone's timestamp is just above the value's, and not the present time. So a delayed SET that is newer than the
+    value still takes effect.
     """
     return dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
 
 def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
-    """Returns the state with every expiry up to `at_ms` made permanent: an expired key gets a tombstone, and a hash records
-    the time up to which its fields have expired. No owner then shows the expired data, whatever its clock says.
+    """Returns the record `state` with every expiry up to `at_ms` made permanent, so that no owner shows the expired data,
+    whatever its clock says.
+
+    An expired key gets a tombstone. A hash with expired fields stores the time up to which its fields count as expired.
     """
     # hot path
     if versions.has_no_expiry(state):
@@ -44,8 +48,10 @@ def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
 
 
 def mark(working_copy: WorkingCopy) -> None:
-    """Sets the linearizable flag on the key, unless it has it. What has expired by this node's clock is ended first, because
-    until now the key expired like any other.
+    """Marks the key's record as linearizable, unless it is marked already.
+
+    First it makes permanent every expiry that has passed by this node's clock. Until now, each node has judged the key's
+    expiry by its own clock, so clients may have seen that data vanish.
     """
     # hot path
     if not has_linearizable_flag(record := working_copy.record):
@@ -56,8 +62,11 @@ def mark(working_copy: WorkingCopy) -> None:
 
 
 def merge_unconverted(answers: Sequence[bytes], owners: int) -> bytes:
-    """Merges the records that a majority has answered for a linearizable key of release 0.4.0, and returns a record that
-    still needs conversion. None of the `answers` may have the linearizable flag.
+    """Merges `answers`, the records that a majority of the owners hold for a key that release 0.4.0 has made linearizable.
+    `owners` is the number of all owners.
+
+    No answer may be a linearizable record in the present format. The result is in the old format too, so the caller has to
+    pass it to `converted`.
     """
     agreed = conversion.lasting(answers, answers, owners)
     ordinary = sorted(filter(None, map(conversion.ordinary_state, answers)), key=versions.max_stamp)
@@ -66,7 +75,9 @@ def merge_unconverted(answers: Sequence[bytes], owners: int) -> bytes:
 
 
 def converted(record: bytes, dots: DotSource) -> bytes:
-    """Returns a linearizable record of release 0.4.0 in the present format, with the linearizable flag, and any other record
-    as it is. The record must be equal at a majority, or come from `merge_unconverted`.
+    """Converts a linearizable record from the format of release 0.4.0 to the present format, and returns the result. Returns
+    any other record unchanged.
+
+    A majority of the owners must hold this same `record`, or it must come from `merge_unconverted`.
     """
     return versions.with_linearizable_flag(state_of(record) or ended(b"", dots)) if needs_conversion(record) else record

@@ -29,7 +29,7 @@ WHOLE: Stretch = b"", b"\xff", 0  # 0: the stamp of the present state
 
 
 class _Ends:
-    """A list with changes at its ends that are not in the record yet. It is written as soon as it is empty.
+    """A list with pushes and pops that are not in its record yet. If the list becomes empty, they are written at once.
 
     pushed on the left | the stored elements from `first` to `end` | pushed on the right
     """
@@ -162,11 +162,11 @@ def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] |
 
 
 def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
-    """Trims a list to the indexes from `start` to `stop`, and returns an empty list.
+    """Trims the key's list to the indexes from `start` to `stop`, as LTRIM does, and returns [].
 
-    If `most` is set and more elements would go, it removes none. It then returns the work for `list_remove`: for each end,
-    whether it is the left one, and the stretch to remove, which is its lowest position, its highest position, and the
-    record's greatest stamp.
+    If `most` is not 0 and more than `most` elements would go, it removes nothing. Instead it returns the arguments with which
+    `list_remove` can do the work in parts: one item (left, (low, high, stamp)) for each end to trim. `left` tells the end.
+    `low` and `high` are the sort keys of the first and the last element to remove. `stamp` is the record's newest timestamp.
     """
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
@@ -199,8 +199,8 @@ def list_set(working_copy: WorkingCopy, bytes_max: int, index: int, element: byt
 
 
 def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: bytes, element: bytes) -> int:
-    """Inserts an element before or after the first `pivot`, and returns the list's new length. Returns 0 if the key is
-    absent, and -1 if the pivot is.
+    """Inserts an element before or after the first occurrence of `pivot`, and returns the list's new length. Returns 0 if the
+    key is absent, and -1 if the list does not contain `pivot`.
     """
     elements = _elements(working_copy)
     found = next(elements.find(pivot, 0, len(elements)), None)
@@ -218,11 +218,14 @@ def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: 
 def list_remove(
     working_copy: WorkingCopy, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
-    """Removes elements between the positions `low` and `high`, beginning at the left or the right. Returns how many it has
-    removed, and the `low`, `high` and `stamp` for the next call, or None if nothing is left to examine.
+    """Removes the list elements whose sort keys lie between `low` and `high`, beginning at the left or the right end. An
+    element's *sort key* fixes its place in the list, and does not shift as an index does.
 
-    It examines up to `most` elements (0 means all), and only those equal to `equal`, if that is given. Elements that were
-    written after `stamp` stay.
+    If `equal` is given, only elements with that value are candidates. One call handles up to `most` candidates, or all if
+    `most` is 0. Elements that were written after the timestamp `stamp` stay, unless `stamp` is 0.
+
+    Returns the number of removed elements, and the (low, high, stamp) for the next call. The second item is None if no
+    candidates are left.
     """
     elements = _elements(working_copy)
     stamp = stamp or versions.max_stamp(working_copy.record)
@@ -266,7 +269,9 @@ def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[byt
 
 
 def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes]) -> None:
-    """Replaces whatever the key holds by a list of these entries, which come from another list and keep their positions."""
+    """Replaces whatever the key holds by a list of `entries`. Each entry is an element of another list, encoded together with
+    the sort key that fixes its place. The new list keeps these sort keys.
+    """
     if len(entries) > AT_ONCE:
         in_parts(
             working_copy,
@@ -281,8 +286,10 @@ def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Seque
 def list_merge(
     working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()
 ) -> None:
-    """Adds entries to a list that a RENAME has copied, and deletes the versions `removed`. The entries come from the source
-    list, and keep the positions that they had there.
+    """Adds `entries` to the key's list, which is a copy of another list, and deletes the elements `removed` from it.
+
+    Each entry is an element of the source list, encoded together with the sort key that fixes its place. The copy keeps these
+    sort keys, so both lists have the same order.
     """
     _write(working_copy, _elements(working_copy), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
 
@@ -302,7 +309,9 @@ def list_put(working_copy: WorkingCopy, bytes_max: int, left: bool, element: byt
 
 
 def list_drop(working_copy: WorkingCopy, position: Position, element: bytes) -> bool:
-    """Removes the list's element at this position if it still equals `element`, and returns whether it did."""
+    """Removes the list element whose sort key is `position`, provided that it still equals `element`. Returns whether it did.
+    A *sort key* fixes an element's place in the list, and does not shift as an index does.
+    """
     elements = or_list.elements(working_copy.record, working_copy.wall_ms)
     if elements is None or (at := elements.index_of(position)) == len(elements):
         return False

@@ -19,8 +19,9 @@ TOO_MANY = "a transaction or script cannot remove so many members from such a la
 
 
 def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:
-    """Raises OverLimit if one step would remove too many members (`count`) from a collection of `size_bytes`, so that the
-    changes would not fit into memory.
+    """Raises OverLimit if removing `count` members at once from a collection of `size_bytes` would take too much memory.
+
+    `is_scattered` means that the members are spread over the collection's disk pages, and lowers the limit.
     """
     if size_bytes > WHOLE_BYTES_MAX and count > (limit := REMOVED_MAX // (SCATTERED_SHARE if is_scattered else 1)):
         raise OverLimit(
@@ -34,7 +35,9 @@ def too_much(size_bytes: int, limit_bytes: int) -> str:
 
 
 def is_too_large(failure: Failure) -> bool:
-    """Returns whether a step was refused for the size of its change, here or at another node."""
+    """Returns whether `failure` says that an update or a transaction was refused because it would change too much data. The
+    failure may come from this node or from another one.
+    """
     return failure.cause == Cause.TOO_LARGE
 
 
@@ -45,8 +48,11 @@ def in_parts(
     first: Callable[[Sequence[T]], int | None] | None = None,
     at_once: int = 0,
 ) -> int:
-    """Calls `change` for one slice of the items after another, with pauses in between, and returns the sum of its results.
-    `first`, if given, is called for the first slice instead. A Failure undoes the changes of all slices.
+    """Splits `items` into slices, calls `change` on each slice, and returns the sum of the results. Other work may run
+    between two calls.
+
+    If `first` is given, it is called in place of `change` for the first slice. If a call raises a Failure, the changes of all
+    slices to `working_copy` are undone.
     """
     before = working_copy.record
     total = 0

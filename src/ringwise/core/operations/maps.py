@@ -26,8 +26,10 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()) -> Fields:
-    """Returns the fields of the key's hash or sorted set. If `names` is given, the result may have only those fields. Raises
-    WrongType if the key has another type.
+    """Returns the fields of the key's hash, or the members of its sorted set. `kind` says which of the two types is expected.
+    Raises WrongType if the key has another type.
+
+    If `names` is given, the result may lack the fields that are not in `names`.
     """
     # hot path
     pending = working_copy.sum
@@ -48,8 +50,11 @@ def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()
 
 @cache
 def with_headroom(bytes_max: int) -> int:
-    """Returns the size limit for a change of existing members, which is up to half above `bytes_max`. Such a change adds no
-    data, but its versions take room.
+    """Returns the size limit for a write that only changes existing members of a collection. The result is up to 1.5 times
+    the normal limit `bytes_max`.
+
+    Such a write should succeed in a full collection, because it adds no member. It still needs extra room for the metadata of
+    its new versions.
     """
     return max(bytes_max, min(bytes_max * 3 // 2, RECORD_BYTES_MAX))
 
@@ -57,7 +62,11 @@ def with_headroom(bytes_max: int) -> int:
 def contribute(
     working_copy: WorkingCopy, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
 ) -> None:
-    """Writes the `total` of an actor's increments of a field, in the place of that actor's earlier totals."""
+    """Records an increment of the field `name` of a hash or a sorted set.
+
+    A field keeps one running total of increments for each writer. This function writes `total` as the new total of the writer
+    `actor`, and replaces that writer's earlier totals.
+    """
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = working_copy.origin(actor, field.base, field.counted)
     bytes_max = with_headroom(bytes_max) if field.exists else bytes_max
@@ -67,8 +76,10 @@ def contribute(
 
 
 def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[bytes]) -> int:
-    """Removes these fields of a hash or a sorted set, and returns how many of them existed. A field that was incremented
-    leaves a version that marks its removal, so that no late increment brings its total back.
+    """Removes the fields `names` from a hash or a sorted set, and returns how many of them existed.
+
+    A field that was ever incremented leaves a tombstone. Each increment carries its writer's running total, so without the
+    tombstone a delayed increment would bring the removed total back.
     """
     if len(names) > AT_ONCE:
         return in_parts(
@@ -91,9 +102,10 @@ def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[byt
 def replace_all(
     working_copy: WorkingCopy, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0
 ) -> None:
-    """Replaces whatever the key holds by a collection of these entries. It also writes a member tombstone, a marker that
-    holds the old record's greatest stamp. By that stamp, an increment of an old member that arrives later is recognised, and
-    is not added to the new collection.
+    """Replaces whatever the key holds by a collection of these entries.
+
+    If the key had a record, it also writes a marker with that record's newest timestamp. A delayed increment of an old member
+    is recognised by this timestamp, and is not added to the new collection.
     """
     record = working_copy.record
     tombstones = (

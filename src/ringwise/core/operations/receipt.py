@@ -25,7 +25,9 @@ EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 
 
 class Receipt(NamedTuple):
-    """The stored outcome of a step: its reply, or the code and the text of its error. For an error, `reply` encodes the cause."""
+    """The stored outcome of a forwarded update or transaction: its reply, or the code and the text of its error. For an
+    error, `reply` encodes the cause.
+    """
 
     reply: bytes
     code: str
@@ -49,11 +51,11 @@ def _keep(working_copy: WorkingCopy, receipt: bytes) -> None:
 
 
 class StepWithReceipt(WideStep, kw_only=True):
-    """Wraps `step` so that it takes effect once, however often it is sent.
+    """Wraps a *step* (one update, `MULTI` or script), so that the step takes effect once, however often it is sent.
 
-    The step's reply is stored together with its changes, as a *receipt* under a key of its own, where a second try finds it.
-    The outcome of this wrapper is the encoded receipt. For an operation without a reply, the receipt has the records before
-    and after.
+    The step's reply is stored together with its changes, as a *receipt* under a key of its own. A *repeated try*, which is
+    sent when the first try has got no answer, finds the receipt there. The result of this wrapper is the encoded receipt. If
+    the step has no reply of its own, the receipt has the key's records before and after the step.
     """
 
     step: Step
@@ -102,8 +104,11 @@ class StepWithReceipt(WideStep, kw_only=True):
         return [self.receipt_key, *self.step.parts()]
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """Runs the first try of the step on its key alone, and returns the encoded receipt, which it stores if the key has
-        changed. Raises OutOfReach for a repeated try, or if the working copy has no `receipt` to write to.
+        """Runs the first try of the step on a single key, and returns the encoded receipt. It stores the receipt if the step
+        has changed the key.
+
+        Raises OutOfReach if the caller has to use `run_in` instead. That is so for a repeated try, if the bucket was emptied
+        meanwhile, or if `working_copy.receipt` is None, so that the receipt cannot be stored.
         """
         # hot path
         if working_copy.receipt is None or self.is_repeated or working_copy.bucket.prefix != self.prefix:
@@ -120,11 +125,10 @@ class StepWithReceipt(WideStep, kw_only=True):
         return receipt
 
     def run_in(self, working_copies: WorkingCopies) -> bytes:
-        """Returns the stored receipt if the step has run before. Otherwise it runs the step, and returns the new receipt,
-        which it stores if something has changed.
+        """Returns the stored receipt if the step has run before. Otherwise runs the step, and returns the new receipt.
 
-        A repeated try stores its receipt even if nothing has changed, or the step has failed. The first try may merely be
-        delayed, and must not run afterwards.
+        A first try stores the receipt only if the step has changed a key. A repeated try always stores it, even if the step
+        has failed. The first try may merely be delayed, and the stored receipt keeps it from running afterwards.
         """
         if working_copies.bucket.prefix != self.prefix:
             raise Busy(EMPTIED, Cause.EMPTIED)
