@@ -26,7 +26,7 @@ DELTA_VERSIONS_MAX = 20_000
 
 
 class StateHead(msgspec.Struct, array_like=True, frozen=True):
-    """A state without its versions."""
+    """Has the causal context of a collection's state, and its marks `world` and `partial`, but none of its versions."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -50,10 +50,10 @@ _siblings = msgspec.msgpack.Decoder(list[Sibling])
 
 
 def supplement(state: IndexedCollection, reader: Progress) -> bytes:
-    """Encodes what a reader with this progress lacks of a collection.
+    """Encodes what another node lacks of the collection `state`. `reader` says which writes that node has seen.
 
-    That is the versions that the reader has not seen, and only the dots of the other versions, from which it learns what was
-    removed.
+    The result has the versions that the node has not seen. Of all other versions, it has only the ids. From these ids, the
+    node learns which of its own versions were removed.
     """
     alive: dict[bytes, list[int]] = {}
     new: list[Sibling] = []
@@ -67,9 +67,10 @@ def supplement(state: IndexedCollection, reader: Progress) -> bytes:
 
 
 def merge_supplement(record: bytes, supplement: bytes) -> bytes:
-    """Merges a supplement, which has what a reader lacked of another owner's collection, into the reader's record.
+    """Merges a supplement into this node's `record`, and returns the result. A *supplement* has the part of another owner's
+    collection that this node lacked when it asked.
 
-    The record may have seen more since the reader has asked for the supplement, but not less.
+    The record may have gained writes since this node asked, but must not have lost any.
     """
     theirs = _decoder.decode(memoryview(supplement)[COUNT_AT:])
     head = theirs.head
@@ -98,9 +99,10 @@ def merge_supplement(record: bytes, supplement: bytes) -> bytes:
 def with_versions(
     state: IndexedCollection | Record, added: list[Sibling], lost: set[Sibling], head: StateHead
 ) -> bytes:
-    """Returns the state with the versions `added`, without the versions `lost`, and with the context `head`.
+    """Returns the collection `state` with the versions `added`, without the versions `lost`, and with the causal context in
+    `head`.
 
-    The result remembers no recent deltas, because no delta leads to it.
+    The result has an empty history of recent changes, because the history of `state` does not lead to it.
     """
     changes = len(added) + len(lost)
     if isinstance(state, IndexedCollection) and changes <= max(DELTA_VERSIONS_MAX, state.count_rows() // 2):

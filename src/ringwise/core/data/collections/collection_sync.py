@@ -43,7 +43,7 @@ REVISIONS_SENT_MAX = 256  # of a collection on the disk: the reader may have to 
 
 
 class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
-    """The progress of a reader, which asks for all changes that it lacks."""
+    """Asks an owner for all changes that a reading node lacks. The fields say which writes the reading node has."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -51,7 +51,9 @@ class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
 
 
 class AboutNames(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The members that a reader asks about, and a digest of its versions of them."""
+    """Asks an owner about some members of a collection. It has their names, and a digest of the asking node's versions of
+    these members.
+    """
 
     names: list[bytes]
     content_type: str  # of its collection; empty if it has none
@@ -59,7 +61,9 @@ class AboutNames(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class AboutPages(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """Asks for a head with all its pages (head.py), which neither node has to sort or index. The reader has no record."""
+    """Asks an owner for a collection in its stored layout, as B+tree pages, so that neither node has to sort or index the
+    members. The asking node has no record of the key.
+    """
 
 
 FOR_PAGES = UNKNOWN + records.pack(AboutPages())
@@ -67,9 +71,10 @@ _question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames | AboutPages)
 
 
 def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
-    """Returns the question with which a reader asks other owners what its `record` lacks, of all members or only of `names`.
+    """Encodes the question with which a node asks other owners of a key what its own `record` lacks.
 
-    The question begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
+    If `names` is given, the node needs only these members, and the question may be limited to them. The question begins with
+    the checksum of the record. If the node has no record, a question about names begins with UNKNOWN instead.
     """
     checksum = record[:CHECKSUM_BYTES]
     if isinstance(record, IndexedCollection) and (
@@ -94,7 +99,8 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
 def _is_cold_and_small(state: IndexedCollection) -> bool:
     """Returns whether the collection is small enough to be sent whole, and remembers no recent changes.
 
-    Other owners then hardly ever differ, and have little to send if they do. So a digest of single members would not pay.
+    The copies of such a collection hardly ever differ, and an owner has little to send if they do. So a question about single
+    members would not be worth the cost of hashing them.
     """
     return state.encoded_size <= SENT_WHOLE_MAX and not state.revisions.size
 
@@ -104,11 +110,11 @@ def _digest(versions: Iterable[Sibling]) -> bytes:
 
 
 def answer(record: bytes, question: bytes) -> bytes | None:
-    """Returns what an owner with this record sends in reply to a reader's question, or None if the reader lacks nothing.
+    """Returns what an owner with this record replies to a reading node's `question`, or None if that node lacks nothing.
 
-    The reply is the whole record, as bytes or as its pages; only the changes that the reader lacks; or only the members that
-    the reader has asked about. If the collection is too large, the reply is a stub, which has no members and makes the reader
-    fetch them.
+    The reply is one of these: the whole record, only the changes that the node lacks, or only the members that it has asked
+    about. If the reply would be too large, it is a *stub*, a stand-in without members. The node then fetches the members
+    separately.
     """
     if record[CHECKSUM] == question[CHECKSUM]:
         return None
@@ -138,7 +144,10 @@ def _with_all_pages(state: IndexedCollection) -> bytes:
 
 
 def progress_in(question: bytes) -> Progress:
-    """Returns the reader's progress from a question about all members. For any other question, it returns an empty progress."""
+    """Returns which writes a reading node has, according to its encoded `question`.
+
+    Only a question about all members (`AboutAll`) has that information. For any other question, the result has no writes.
+    """
     if len(question) > CHECKSUM_BYTES:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
         if isinstance(content, AboutAll):
@@ -147,9 +156,11 @@ def progress_in(question: bytes) -> Progress:
 
 
 def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
-    """Returns one delta with the changes that the reader lacks, or None if it lacks nothing.
+    """Encodes the changes of the collection `state` that another node lacks, or returns None if it lacks nothing. `reader`
+    says which writes that node has.
 
-    If the state does not remember these changes, or they are too many, the result is the whole record or a stub.
+    If `state` does not remember these changes, or they are too many, the result is the whole record or a *stub*, a stand-in
+    without members.
     """
     revisions: Sequence[Revision] | None = state.revisions.missed_by(reader)
     if revisions is None and reader.includes(state.progress):
@@ -162,11 +173,11 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Returns whether a reader has exactly the same changes as this state. The caller has found that the reader has all
-    changes of the state, and yet another checksum.
+    """Returns whether another node has exactly the same writes as `state`, although its checksum differs. `reader` says which
+    writes that node has.
 
-    That happens only if tombstone collection has dropped removed members at one of the two (V8). A repair then merges the
-    complete states.
+    The caller has already found that the checksums differ, and that the node has all writes of `state`. Equal writes give
+    different checksums only if one node has garbage-collected removed members (V8). A repair then merges the complete states.
     """
     return state.progress.includes(reader) and not reader.missing and not state.progress.missing
 
@@ -186,7 +197,9 @@ def encoded_or_stub(record: bytes) -> bytes:
 
 
 class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
-    """Stands for a large state in frames: its progress, and its newest change and a short text for people (`summary`)."""
+    """Is a *stub*: a short stand-in that a node sends instead of a large collection. It says which writes the collection has,
+    but has no members. The id of the last write and a short text serve for display (`summary`).
+    """
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -201,7 +214,10 @@ _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
 def stub(state: IndexedCollection) -> bytes:
-    """Returns the stub that stands for a large collection in a frame. It has the checksum and the progress, but no members."""
+    """Encodes a *stub*: a short stand-in that a node sends instead of the large collection `state`.
+
+    The stub has the collection's checksum, and says which writes the collection has. It has no members.
+    """
     try:
         last, text = _for_people(state)
     except PageUnreadable:
@@ -212,18 +228,19 @@ def stub(state: IndexedCollection) -> bytes:
 
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
-    """Returns the versions that belong to no member, and the context, from the stub with which a step has stored a large copy
-    (V11).
+    """Returns the two parts that an owner needs to store the large result of a command such as `COPY` or `SUNIONSTORE` (V11).
 
-    The stub has no members. An owner adds these two parts to the copied members, which it has received beforehand.
+    The owner has already received the members of that result. `stub` is the short message that completes the command. The
+    first part is the versions that belong to no member, such as an expiry. The second part is the causal context.
     """
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     return content.others, Progress.of(content, content.missing)
 
 
 def head_in(stub: bytes) -> bytes:
-    """Returns a record without members that has the context and the greatest stamp of a large collection. `stub` is the short
-    stand-in that a peer has sent instead of that collection.
+    """Returns a record without members that has the causal context and the greatest timestamp of a peer's large collection.
+
+    `stub` is the short stand-in that the peer has sent instead of that collection.
     """
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     tombstone = Sibling(*content.last, content.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")
@@ -231,12 +248,12 @@ def head_in(stub: bytes) -> bytes:
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
-    """Returns whether a write must be sent as a stub, a stand-in without members, because neither a delta nor the whole
-    `state` can be sent.
+    """Returns whether a write of the collection `state` must be sent as a *stub*, a stand-in without members. That is so if
+    neither the changes nor the whole collection can be sent.
 
-    A delta would have to lead from the checksum `base` to `state`; the function first tries to compute one from the earlier
-    record `before`. The whole state is not sent if it would not fit into a frame, or if it is a large copy whose members the
-    owners have already received.
+    The changes can be sent if `state` remembers them since the state with the checksum `base`. The function first tries to
+    compute them from the earlier record `before`. The whole collection cannot be sent if it exceeds RECORD_BYTES_MAX. Nor is
+    it sent if it is the new result of a command such as `COPY`, whose members the owners have received beforehand.
     """
     bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
@@ -253,9 +270,10 @@ def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
 
 
 def summary(record: bytes) -> bytes:
-    """Returns a large collection as a record for display, with its context and a plain value such as "a set of 100,000".
+    """Returns a record for display, in which a plain value such as "a set of 100,000" replaces a large collection. The causal
+    context stays.
 
-    Other records are returned whole.
+    Any other record is returned whole. So is a readable collection of up to SENT_WHOLE_MAX bytes.
     """
     state = collection_in(record)
     record = encoded_or_stub(state if state is not None and is_worth_ranges(state) else record)
@@ -278,21 +296,23 @@ def has_all(record: bytes, stub: bytes) -> bool:
 
 
 def lacks_only_drops(record: bytes, reply: bytes) -> bool:
-    """Returns whether a peer's `reply` differs from the record only because tombstone collection has dropped removed members
-    there.
+    """Returns whether a peer's `reply` differs from `record` only because the peer has garbage-collected removed members.
 
-    That is assumed if the record still has versions of removed members, and the reply is a stub (a context without members)
-    with no change that the record lacks. Owners drop such versions one after another, and without a dot (V8). So their
-    checksums may differ although they show the same members.
+    The function assumes so if three things hold. The record still has versions of removed members. The reply is a *stub*, a
+    stand-in for a collection without its members. And the record has all writes that the stub names.
+
+    Owners collect such versions at different times, and do not count that as a write (V8). So their checksums may differ
+    although they show the same members.
     """
     return type(record) is IndexedCollection and record.removed.size > 0 and is_stub(reply) and has_all(record, reply)
 
 
 def continues(stub: bytes, record: bytes) -> bool:
     """Returns whether a peer's collection has all changes of `record`. `stub` is the stand-in without members that the peer
-    has sent.
+    has sent instead of its collection.
 
-    If not, the collection may have been deleted and built anew. Returns False if `record` is no large collection.
+    If the peer's collection lacks some of these changes, it may have been deleted and built anew. Returns False if `record`
+    is no large collection.
     """
     indexed = as_indexed(record)
     return indexed is not None and progress_of(stub).includes(indexed.progress)
@@ -316,11 +336,11 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
-    """Returns the record in a form that `as_sent` can send without reading any page.
+    """Returns a written record in a condition in which `as_sent` can send it without reading the disk.
 
-    If no delta leads to the record from the state with the checksum `base`, the whole record is encoded now. So
-    PageUnreadable is raised here, where the write can still fail, and not when frames are sent at the end of the turn.
-    `before` is an earlier record, from which a delta may be computed.
+    If the record remembers its changes since the state with the checksum `base`, these changes suffice. They may also be
+    computed from the earlier record `before`. If the whole collection has to be sent, it is encoded now. So an unreadable
+    page raises PageUnreadable here, where the write can still fail, and not later, when the node sends its messages.
     """
     # hot path
     if type(record) is not IndexedCollection:
@@ -338,11 +358,12 @@ def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
 
 
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
-    """Returns the base and the bytes with which a write is sent to other owners. `base` is the checksum of the state before
-    the write.
+    """Returns the pair (checksum, bytes) with which a written `record` is sent to other owners. `base` is the checksum of the
+    state before the write.
 
-    If possible, the bytes are only the changes since the base, or a stub, a stand-in without members. One byte is then
-    appended to the returned base, to say that the bytes are no complete state. Otherwise the bytes are the complete state.
+    If possible, the bytes are only the changes since `base`. A collection that cannot be sent whole goes as a *stub*, a
+    stand-in without members, and its checksum in the pair is UNKNOWN. In both cases, one more byte behind the checksum says
+    that the bytes are no complete state. Otherwise the pair is `base` and the complete record.
     """
     if not isinstance(record, IndexedCollection):
         patch = patches.since(base, record) if type(record) is LargeString else None
@@ -366,10 +387,11 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
 
 
 def changes_since(base: bytes, record: bytes) -> list[bytes] | None:
-    """Returns the deltas or patches that lead from the state with the checksum `base` to `record`, or None if the record does
-    not remember them.
+    """Returns the encoded changes that lead from the state with the checksum `base` to `record`, oldest first. Returns None
+    if the record does not remember them.
 
-    If the record has a delta that confirms unchanged members, that delta comes last.
+    A command may also have attached unchanged members to a collection, so that other owners get them again (`confirmation`).
+    These members are the last item.
     """
     if type(record) is LargeString:
         return None if (patch := patches.since(base, record)) is None else [patch] * (record[:CHECKSUM_BYTES] != base)

@@ -16,7 +16,9 @@ from ringwise.core.data.collections.tree import Tree
 
 
 def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
-    """Returns the number and the combined hash of the entries that sort before `key`, or of all entries if `key` is None."""
+    """Returns how many entries of the tree sort before `key`, and the XOR of their hashes. If `key` is None, all entries
+    count.
+    """
     if key is None:
         return tree.size, hash_of(tree.root)
     page = tree.root
@@ -49,7 +51,9 @@ def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
 
 
 class _Cursor:
-    """Keeps the part of a tree that a comparison has not yet visited. The next entry or page is at the end of its list."""
+    """Keeps the part of a B+tree that a comparison has not yet visited: first `entries`, and then `pages`. Both lists
+    descend, so the next item is the last.
+    """
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -72,9 +76,11 @@ class _Cursor:
 
 
 def _differing_entries(mine: list[tuple[bytes, bytes]], theirs: list[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """Pops entries from both descending lists until one list is used up, and yields the keys in which they differ.
+    """Compares two descending lists of (key, value) entries, and yields each key that only one list has, or whose values
+    differ.
 
-    If one list is empty from the start, its tree has ended, and all keys of the other list are yielded.
+    It pops the compared entries, and stops when one list is used up. A list that is empty from the start means that its tree
+    has no more entries. All keys of the other list are then yielded.
     """
     if not (mine and theirs):
         while rest := mine or theirs:

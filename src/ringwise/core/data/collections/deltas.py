@@ -47,7 +47,7 @@ def encode_delta(delta: Delta) -> bytes:
 
 
 def decode_delta(record: bytes) -> Delta:
-    """Decodes a delta. Raises RecordDamaged if its checksum does not match."""
+    """Decodes a *delta*, the record of one change to a large collection. Raises RecordDamaged if its checksum does not match."""
     # hot path
     if xxh3_64_digest(record[_BODY]) != record[CHECKSUM]:
         raise RecordDamaged("its checksum does not match")
@@ -63,10 +63,12 @@ def is_first_form(record: bytes) -> bool:
 
 
 def from_first_form(record: bytes, has_base: bool) -> bytes:
-    """Converts a delta from the log of release 0f4377a to today's form. Raises one of `UNDECODABLE` if it is damaged.
+    """Converts a *delta*, one change to a large collection, from the log format of release 0f4377a to today's format. Raises
+    one of `UNDECODABLE` if the delta is damaged.
 
-    The old form does not say which changes it carries completely. For a node that has the state from which the delta was made
-    (`has_base`), all are complete. Any other node counts a change as missing if the delta has only its dot.
+    The old format lists some writes only by their ids, and does not say whether the delta has their full effects. `has_base`
+    says that this node has the state from which the delta was made. Then these writes count as received. Otherwise they count
+    as still missing.
     """
     names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
     if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
@@ -77,15 +79,20 @@ def from_first_form(record: bytes, has_base: bool) -> bytes:
 
 
 def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:
-    """Encodes a delta that sends the existing versions `siblings` again, but does not say which versions they once replaced.
+    """Encodes a *delta*, a change to a large collection, that sends the existing versions `siblings` again. The delta does
+    not say which older versions they once replaced.
 
-    The delta can also remove the versions `covered`, which belong to the members `names`.
+    The delta also removes the versions with the ids `covered`, which belong to the members `names`.
     """
     return encode_delta(Delta(list(names), list(covered), siblings, repeated=[each.dot for each in siblings]))
 
 
 def as_partial_state(delta: bytes) -> bytes:
-    """Converts a delta to an ordinary record that has seen only the delta's dots, and is flagged as partial."""
+    """Converts a *delta*, one change to a large collection, to an ordinary record that has seen only the writes in that
+    change.
+
+    The record is marked as partial, which means that it lacks the rest of the key.
+    """
     content = decode_delta(delta)
     dots = DotSet()
     dots.add(content.dots())
@@ -97,7 +104,7 @@ def combine_encoded(deltas: Sequence[bytes]) -> bytes:
 
 
 def combine(deltas: Iterable[Delta]) -> bytes:
-    """Encodes one delta that has the effects of several deltas, which may come in any order."""
+    """Encodes one *delta*, a change to a large collection, that has the effects of all `deltas`. These may come in any order."""
     names: set[bytes] = set()
     covered: set[Dot] = set()
     complete: set[Dot] = set()
@@ -118,7 +125,7 @@ def combine(deltas: Iterable[Delta]) -> bytes:
 
 
 class Revision(msgspec.Struct, frozen=True, gc=False):
-    """Records the delta that made a state of a collection from the previous state."""
+    """Records the *delta*, the encoded change, that made a state of a collection from the previous state."""
 
     base: bytes  # the checksum of the state before
     progress: Progress  # of the state before
@@ -128,7 +135,8 @@ class Revision(msgspec.Struct, frozen=True, gc=False):
 
 
 class Revisions(msgspec.Struct, gc=False):
-    """Has the last deltas that led to a state of a collection, oldest first.
+    """Has the last *revisions* that led to a state of a collection, oldest first. A revision records one change, and the
+    state before that change.
 
     The next state has these revisions and one more. Both states share one list, and each knows where its own part ends.
     """
@@ -139,8 +147,10 @@ class Revisions(msgspec.Struct, gc=False):
     _size_max: int = 0  # beyond it, the first ones are dropped
 
     def and_then(self, revision: Revision, versions_size: int) -> Revisions:
-        """Returns these revisions followed by a new revision. The oldest are dropped if all would be too large for a
-        collection of `versions_size` bytes.
+        """Returns these revisions followed by a new revision.
+
+        The oldest revisions are dropped if the result would take too much memory. The limit depends on `versions_size`, the
+        size of the collection in bytes.
         """
         # hot path
         revisions = self._all
@@ -184,11 +194,10 @@ class Revisions(msgspec.Struct, gc=False):
         return None
 
     def missed_by(self, reader: Progress) -> list[Revision] | None:
-        """Returns the revisions whose changes the reader lacks, or None if it also lacks changes from before the oldest
-        revision.
+        """Returns the revisions whose writes another node lacks. `reader` says which writes that node has.
 
-        The progress of a state includes that of all earlier states. So a binary search finds the latest state that the reader
-        includes.
+        Returns None if there are no revisions, or if the node also lacks writes from before the oldest revision. Each state
+        has all writes of the earlier states. So a binary search finds the latest state whose writes the node has.
         """
         revisions = self._all
         # The reader includes the state before revision `low`, and not the one before revision `high`.
@@ -209,10 +218,11 @@ class Revisions(msgspec.Struct, gc=False):
 
 
 def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
-    """Drops the oldest revisions from the list until there is room for several more, and returns the rest.
+    """Shortens `revisions`, a collection's list of recent changes, and returns the rest as `Revisions`. It drops the oldest
+    changes until there is room for several new ones.
 
-    `size` is the memory of the list. The limit depends on `versions_size`, the bytes of the collection. Very recent revisions
-    stay.
+    `size` is the memory that the list takes, in bytes. The limit depends on `versions_size`, the size of the collection in
+    bytes. The last change always stays. Other very recent changes stay, too, up to RECENT_BYTES.
     """
     size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
     dropped = 0

@@ -26,7 +26,9 @@ Entry: TypeAlias = tuple[bytes, bytes]  # a key and its value
 
 
 class Derivation(NamedTuple):
-    """Says how the entries of a collection's second index follow from its rows."""
+    """Says how the entries of a collection's *second index*, such as a sorted set's index by score, follow from the versions
+    of each member.
+    """
 
     tree: type[Tree]
     entry_of: Callable[[bytes, Row], Entry | None]  # for a name and its versions, of which it has some
@@ -36,9 +38,10 @@ class Derivation(NamedTuple):
         return self.tree.of_sorted(*columns_of(filter(None, entries)), snapshot)
 
     def changes(self, changed: Iterable[tuple[bytes, Row, Row]]) -> dict[bytes, bytes | None]:
-        """Returns the entries of the second index that must change, as `Tree.with_entries` takes them: None removes a key.
+        """Returns the entries of the second index that must change, as a dict from key to new value. A value of None removes
+        its key.
 
-        `changed` has the name of each changed member, and its versions before and after.
+        `changed` has one tuple for each changed member: its name, its old versions and its new versions.
         """
         # hot path
         entries: dict[bytes, bytes | None] = {}

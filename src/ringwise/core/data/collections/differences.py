@@ -19,11 +19,15 @@ WHOLE_BYTES_MAX = 32 * 1024 * 1024  # unless that is larger than this
 
 
 def bridge(before: bytes, after: bytes) -> None:
-    """Computes the delta from `before` to the large collection `after`, and makes `after` remember it, so that the write can
-    be sent as a delta.
+    """Computes the change from the collection `before` to the collection `after`, and makes `after` remember that change. So
+    the write can be sent without the unchanged members.
 
-    Nothing happens if `after` already remembers deltas that lead from `before`, does not descend from `before`, or is cheaper
-    to send whole. Nor does it for a large copy that was just stored, whose members the owners already have.
+    Nothing happens in these cases:
+
+    * `before` is no large collection, or `after` is cheaper to send whole.
+    * `after` does not descend from `before`, or only one of the two is a partial record.
+    * `after` equals `before`, or already remembers its changes since `before`.
+    * `after` is the new result of a command such as `COPY`, whose members the owners have received beforehand.
     """
     if type(before) is not IndexedCollection or type(after) is not IndexedCollection or not is_worth_ranges(after):
         return
@@ -43,10 +47,10 @@ def bridge(before: bytes, after: bytes) -> None:
 
 
 def difference(state: IndexedCollection, record: bytes) -> Delta:
-    """Returns a delta with all that `state` has and `record` lacks. Merging the delta into the record equals merging the
-    whole state.
+    """Returns one change (a `Delta`) with all that the collection `state` has and `record` lacks. Merging that change into
+    the record equals merging the whole collection.
 
-    It reads only the pages that the two do not share.
+    If both are large collections of one type, the function reads only the pages that they do not share.
     """
     other = as_indexed(record) or records.unpack(record)
     mine = state.progress
@@ -70,9 +74,11 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
 def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
-    """Yields the differences of two states in portions, each as a pair (versions of `state`, versions that only `other` has).
+    """Yields the differences of two states of a collection in portions. Each portion is a pair: some versions of `state`, and
+    some versions that only `other` has.
 
-    Together, the first parts include all versions of `state` that `other` has not seen, and perhaps some more.
+    Each version of `state` that `other` has not seen is in the first element of some pair. The first elements may also have
+    versions that `other` has seen.
     """
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)

@@ -42,9 +42,10 @@ GUESSES_MAX = 16  # of the members that were written last
 
 
 class Ended(Struct, frozen=True):
-    """Is a sieve that selects the versions of members that a deletion or an expiry of the key has ended.
+    """Is a filter that selects the versions of members that a `DEL` or an expiry of the whole key has removed.
 
-    All three fields are stamps: of the last `DEL`, of the last expiry, and of the cut before which increments do not count.
+    All three fields are timestamps. `deleted` belongs to the last `DEL`, and `expired` to the last expiry. Increments of
+    fields from before `cut` no longer count.
     """
 
     deleted: int
@@ -74,10 +75,10 @@ EVERY_MEMBER = Ended(1 << 64)
 
 
 class Bulk(Sibling, frozen=True, gc=False):
-    """Is a placeholder among the versions that a write replaces. It stands for all members of a large collection that its
-    sieve selects.
+    """Is a placeholder for many members of a large collection, in a list of the versions that a write replaces.
 
-    With EVERY_MEMBER, it stands for all members of one type. Any other sieve selects members of all types.
+    The filter `sieve` selects these members. With the filter EVERY_MEMBER, the placeholder stands for all members of the
+    content type `role`. Any other filter selects members of all types.
     """
 
     role: str  # the content type of that collection
@@ -89,11 +90,11 @@ class Bulk(Sibling, frozen=True, gc=False):
 
 
 def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Members:
-    """Returns a view of the living members of a large collection in which some members have ended, or whose key also has
-    another type.
+    """Returns a view of the visible members of a large collection that needs filtering. Filtering is needed if a `DEL` or an
+    expiry of the key has removed some members, or if the key also has another type.
 
-    The view is a `Fields` of this kind, or the `Members` of a set if `kind` is None. Raises Unpurged if both the ended and
-    the living members are too many for memory.
+    `kind` chooses a hash, a sorted set, a list or a stream, whose view is a `Fields`. None chooses a set, whose view is a
+    `Members`. Raises Unpurged if both the removed and the remaining members are too many for memory.
     """
     if (role := kind.entry if kind else MEMBER) not in state.by_type:
         return _listed(kind, beside_members(state), wall_ms)
@@ -128,11 +129,11 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
-    """Checks whether the members that `sieve` selects as deleted or expired, and the other members, are both too many for
-    memory.
+    """Checks whether the members that the filter `sieve` selects as deleted or expired, and the remaining members, are both
+    too many for memory.
 
-    If so, it returns which are fewer, and a sample of the other members. Otherwise it returns None. It reads no page of a
-    collection that is small enough for one write to remove its members.
+    If so, the result says which group is smaller, and has a sample of the remaining members. Otherwise the result is None.
+    For a collection that is small enough for one write to remove its members, the result is None, and no page is read.
     """
     return large_sides(state, sieve) if needs_purge(state.totals) else None
 
@@ -152,8 +153,8 @@ def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
 
 
 def note_purged(state: IndexedCollection, ended: Ended) -> None:
-    """Notes in the totals of a collection that its deleted and expired members have just been removed, so that no command
-    reads all pages to look for them.
+    """Records in `state.totals` that the members which the filter `ended` selects as deleted or expired have just been
+    removed. So no command reads all pages to look for such members.
     """
     _raise_limits(state.totals, ended.deleted, ended.cut)
 
@@ -183,7 +184,8 @@ def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns the newest visible version in `body`, which has the key's members of one type, or None if no member is visible.
+    """Returns the newest visible version in `body`, or None if no version is visible. `state` is a key with several types,
+    and `body` has its members of one type.
 
     The caller only wants to know which type is the newest. So the result may instead be any visible version that is newer
     than all other types of the key. Unless a quick guess finds such a version, the function reads all pages of `body`, and
@@ -210,9 +212,10 @@ class _Newest(NamedTuple):
 def _newest_in(
     state: IndexedCollection, body: IndexedCollection, rows: Iterable[Row], enough: int, wall_ms: int
 ) -> _Newest:
-    """Returns the newest visible version in these rows, and whether its stamp exceeds `enough`.
+    """Returns the newest visible version in `rows`, and whether its timestamp exceeds `enough`. Each row has the versions of
+    one member of the collection `body`.
 
-    The search stops at the first version whose stamp exceeds `enough`.
+    The search stops early, at the first version whose timestamp exceeds `enough`.
     """
     newest = None
     for each in _shown(state, body.kind, rows, wall_ms):
@@ -225,10 +228,11 @@ def _newest_in(
 
 
 def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterator[Row]:
-    """Yields the rows that probably have the newest version of `body`: the row that the last search has found, recently
-    written rows, and both ends.
+    """Yields the versions of those members of `body` that were probably written last, one tuple for each member. `body` has
+    the members of one type of the key `state`.
 
-    So a change of the shown type does not cause a pass over all pages.
+    The guesses are the member that the last search has found, the recently written members, and the first and the last member
+    of the tree. A right guess saves reading all pages to find which type of the key is the newest.
     """
     rows = body.rows
     for name in chain(rows.snapshot.found_names.get(body.content_type, ()), islice(state.recent_names(), GUESSES_MAX)):
@@ -238,14 +242,18 @@ def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterato
 
 
 def _all_rows(body: IndexedCollection) -> Iterator[Row]:
-    """Yields all rows of one type. Where a long pass is not allowed, it raises AllPagesNeeded, but only when the first row is
-    taken.
+    """Yields the versions of all members of the collection `body`, one tuple for each member.
+
+    Raises AllPagesNeeded if the members are many, and the caller must not wait. As a generator, it raises that error only
+    when the caller takes the first tuple.
     """
     yield from in_one_pass(body.rows.values(), body.rows.size)
 
 
 def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wall_ms: int) -> Iterator[Sibling]:
-    """Yields the versions in these rows that a reader would see."""
+    """Yields the versions in `rows` that a client would see at `wall_ms`. Each row has the versions of one member of the
+    collection `state`.
+    """
     ended = Ended.at(state, wall_ms)
     fields_ms = wall_ms if state.fields_ms is None else state.fields_ms
     for row in rows:
@@ -258,13 +266,15 @@ def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wal
 
 
 def types_in(bulks: Sequence[Bulk]) -> set[str]:
-    """Returns the content types for which one of the placeholders stands for all members."""
+    """Returns the content types that a write replaces completely. `bulks` are placeholders, each of which stands for many
+    members that the write replaces.
+    """
     return {each.role for each in bulks if each.sieve == EVERY_MEMBER}
 
 
 def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
-    """Returns the collection without the members for which these placeholders stand. The write that replaces those members
-    follows.
+    """Returns the collection without the members that a write is about to replace. `bulks` are placeholders, each of which
+    stands for many of these members.
     """
     rest = with_types(state, state.by_type.keys() - types_in(bulks))
     for each in bulks:
@@ -274,7 +284,9 @@ def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
 
 
 def without(state: IndexedCollection, sieve: Sieve) -> bytes:
-    """Returns the collection without the versions of members that the sieve selects. Their dots stay in the context."""
+    """Returns the collection without those versions of members that the filter `sieve` selects. The causal context still
+    counts the removed versions as seen.
+    """
     few, are_left = sift(state, sieve)
     if are_left:
         return encode(state.with_siblings([*few, *state.others]), state.progress.missing)

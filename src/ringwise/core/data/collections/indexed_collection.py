@@ -94,7 +94,8 @@ class IndexedCollection(Indexed):
     """Is one state of a large set, hash, sorted set, list or stream, with its versions in a B+tree by member.
 
     A *row* of that tree has the versions of one member. The tree `removed` lists the fields that were removed but still have
-    versions. The tree `derived` is a second index: by score, by expiry or by consumer.
+    versions. The tree `derived` is a second index: by score, by expiry or by consumer. Concurrent writes can give a key
+    members of several types, and each type then has its own trees. A *stamp* is the timestamp of a version.
     """
 
     content_type: str  # of its members or entries
@@ -133,7 +134,10 @@ class IndexedCollection(Indexed):
 
     @property
     def is_pure(self) -> bool:
-        """Returns whether the key has only this collection, and no plain value, tombstone or other type beside it."""
+        """Returns whether the key has only this collection, and no other type, plain value or tombstone of a plain value.
+
+        The collection's expiries, and its tombstones for removed members, count as parts of the collection.
+        """
         # hot path
         for each in self.others:
             if each.content_type != MEMBER_TOMBSTONE and each.content_type != EXPIRY:
@@ -142,15 +146,16 @@ class IndexedCollection(Indexed):
 
     @property
     def by_type(self) -> dict[str, IndexedCollection]:
-        """Returns, for each content type of the key's members, the collection that has their trees. With one type, that is
-        this object.
+        """Returns a dict that maps each content type of the key's members to the collection with the members of that type.
+
+        If the key has only one type, the only value is this object.
         """
         return {each.content_type: each for each in self.bodies or (self,)}
 
     @property
     def trees(self) -> list[Tree]:
-        """Returns all B+trees of the collection: the rows, the removed fields and the derived tree of each type. They share
-        one snapshot.
+        """Returns all B+trees of the collection: the rows, the removed fields and the derived tree of each type. All trees
+        read their stored pages through the same `Snapshot`.
         """
         if self.bodies:
             return [tree for body in self.bodies for tree in all_trees_of(body)]
@@ -178,7 +183,9 @@ class IndexedCollection(Indexed):
         return living_names(self, wall_ms)
 
     def recent_names(self) -> Iterator[bytes]:
-        """Yields the names of the members that the remembered deltas have written, of any type, the latest first."""
+        """Yields the names of the members that were written recently, of any type, the latest first. They come from this
+        state's history of recent changes.
+        """
         for revision in reversed(self.revisions):
             yield from map(name_of, filter(is_row, decode_delta(revision.delta).siblings))
 
@@ -204,8 +211,9 @@ class IndexedCollection(Indexed):
         return [*versions, *self.others]
 
     def versions_beside(self, version: Sibling) -> Sequence[Sibling]:
-        """Returns the stored versions of the member to which `version` belongs. If it belongs to no member, it returns all
-        such versions.
+        """Returns the stored versions of the member to which `version` belongs.
+
+        If `version` belongs to no member, as an expiry of the key does, the result is all versions that belong to no member.
         """
         if not is_row(version):
             return self.others
@@ -226,10 +234,10 @@ class IndexedCollection(Indexed):
         return Record(vector, cloud, siblings, self.world, self.partial)
 
     def encoded(self, may_pause: bool = False) -> bytes:
-        """Returns the complete bytes of the record. With `may_pause`, the fiber may pause while it encodes them.
+        """Returns the complete bytes of the record. With `may_pause`, the call may pause to let other tasks run.
 
-        The last few results are cached, because each owner and the disk ask for them. The cache goes by checksum, because
-        keeping a state would keep its pages, too.
+        The last few results are cached, because a write needs the same bytes for each owner and for the disk. The cache is
+        keyed by checksum, because a state as its key would keep that state's pages alive.
         """
         checksum = self[:CHECKSUM_BYTES]
         record = self.whole or _encoded.get(checksum)
@@ -243,7 +251,8 @@ class IndexedCollection(Indexed):
     def in_order(self) -> ScoreIndex:
         """Returns the index of a sorted set's members by score, and builds it first if it is missing.
 
-        Building takes a quarter of a second for 100,000 members, so the worker that decodes such a set does it.
+        Building takes a quarter of a second for 100,000 members. So a worker thread builds the index of a large set when it
+        decodes that set.
         """
         self.unread_changes = 0
         if self.derived is None:
@@ -251,10 +260,11 @@ class IndexedCollection(Indexed):
         return self.derived  # type: ignore[return-value]  # by its kind
 
     def removals_since(self, earlier: bytes) -> int:
-        """Returns an upper bound for the number of fields that have entered the tree `removed` since an earlier record of the
-        key.
+        """Returns an upper bound for the number of fields that have entered the tree `removed` since the key had the record
+        `earlier`. Returns 0 if `earlier` is no large collection.
 
-        The size of that tree does not tell, because other fields may have been collected meanwhile.
+        The growth of that tree does not give the number, because garbage collection may have taken other fields out of the
+        tree meanwhile.
         """
         if type(earlier) is not IndexedCollection or earlier.removed.root is self.removed.root:
             return 0
@@ -294,8 +304,10 @@ def type_of(row: Sibling) -> str:
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
-    """Returns the record as an indexed collection, and decodes it if necessary. Returns None if it is small, damaged, or no
-    collection.
+    """Returns the record as an `IndexedCollection`, and decodes it if necessary. Returns None if the record is small,
+    damaged, or no collection.
+
+    A small collection is indexed, too, if it lists earlier writes that have yet to arrive.
     """
     # hot path: several times for each write of a member.
     if type(record) is not bytes:
@@ -317,17 +329,20 @@ def _index_bytes(record: bytes) -> IndexedCollection | None:
 
 
 def shared(state: IndexedCollection | None) -> IndexedCollection | None:
-    """Returns a copy of a newly indexed collection that can be cached by the record's bytes, or None if `state` is None.
+    """Returns a copy of a newly indexed collection that is safe to cache, or None if `state` is None.
 
-    Several keys with equal records may use the copy, because each change or flush of it continues with a snapshot of its own.
+    Several keys with equal records may use the copy at once. That is safe because each key gets its own `Snapshot`, the
+    handle on its stored pages, when it changes or flushes the copy.
     """
     snapshot = SharedSnapshot()
     return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
 
 
 def is_worth_an_index(record: bytes) -> bool:
-    """Returns whether the bytes are a collection that the store should index: it is large, or lacks some changes. A sorted
-    set counts as large sooner than other types.
+    """Returns whether the bytes are a collection that the store should keep in a B+tree by member.
+
+    That is so if the collection is large, or lists earlier writes that have yet to arrive. A sorted set counts as large at a
+    smaller size than other types.
     """
     size = len(record)
     if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
@@ -338,10 +353,10 @@ def is_worth_an_index(record: bytes) -> bool:
 
 
 def may_be_large(chunk: Sequence[bytes]) -> bool:
-    """Returns whether any of these records may be a large collection or a paged string, which `indexed_if_large` would
-    convert.
+    """Returns whether any of the records in `chunk` may be a large collection or a long string in pages, which
+    `indexed_if_large` would convert.
 
-    The check runs no Python for each record.
+    The check is fast, because its loops over the records run in C.
     """
     # hot path
     longest = max(map(len, chunk))
@@ -351,16 +366,17 @@ def may_be_large(chunk: Sequence[bytes]) -> bool:
 
 
 def may_be_large_collection(stored: bytes) -> bool:
-    """Returns whether the bytes of a record may be a large collection, judging only by their length and the byte that names
-    their form.
+    """Returns whether the bytes of a record may be a large collection. It judges only by their length, and by the byte that
+    names their encoding.
     """
     return len(stored) >= INDEX_FROM_BYTES_DEFAULT and stored[FORM_AT] in (ROWS, REGISTER)
 
 
 def indexed_if_large(record: bytes) -> bytes:
-    """Converts a record from a disk or a peer to the form in which the store keeps it in memory.
+    """Converts a record from a disk or a peer to the object that the store keeps in memory.
 
-    A large collection is indexed, and a paged string is split into its pages. Any other record is returned unchanged.
+    A large collection gets a B+tree of its members. A long string that was encoded in pages is split into these pages. The
+    same happens to the state inside a Paxos record of release 0.4.0. Any other record is returned unchanged.
     """
     if isinstance(record, LargeRegister):
         return record
@@ -375,10 +391,11 @@ def indexed_if_large(record: bytes) -> bytes:
 
 
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
-    """Builds an indexed collection from a decoded state. Returns None if the state has no members, or too many other
-    versions.
+    """Builds an `IndexedCollection` from a decoded record. Returns None if the record has no members, or too few for an index
+    to pay (`is_too_mixed`).
 
-    A state with `missing` changes is indexed even without members, because its plain bytes could not list those changes.
+    `missing` has the ids of earlier writes that have yet to arrive. If there are any, even a record without members is
+    indexed, because only an indexed collection can list these writes.
     """
     types: dict[str, list[Sibling]] = {}
     for each in state.siblings:
@@ -393,8 +410,8 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
 
 
 def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> IndexedCollection:
-    """Builds the trees for the versions of members of the content type `role`, and returns them as a collection without a
-    context.
+    """Builds the B+trees for `versions`, which belong to members of the content type `role`. Returns the trees as a
+    collection with an empty causal context.
     """
     rows: dict[bytes, tuple[Sibling, ...]] = {}
     for each in versions:
@@ -417,10 +434,10 @@ def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> Inde
 def of_bodies(
     bodies: Iterable[IndexedCollection], others: Sequence[Sibling], progress: Progress, world: int, partial: int
 ) -> IndexedCollection:
-    """Builds the state of a key from its members, given as one collection for each type, and from its other versions and its
-    context.
+    """Builds the whole state of a key from its parts.
 
-    The `bodies` must share a snapshot.
+    `bodies` has the members, as one collection for each content type. These collections must read their pages through the
+    same `Snapshot`. `others` are the versions that belong to no member, and `progress` is the causal context.
     """
     first, *rest = bodies = sorted(bodies, key=lambda body: (not body.expiries, -body.rows.size, body.content_type))
     totals = reduce(Totals.plus, [body.totals for body in bodies]).after(others, ())
@@ -430,16 +447,21 @@ def of_bodies(
 
 
 def having_bodies(state: IndexedCollection, bodies: Sequence[IndexedCollection]) -> IndexedCollection:
-    """Attaches the collections of all types to a new state, which already has the trees of the first, and returns that state."""
+    """Attaches `bodies` to the new `state` of a key with several content types, and returns `state`.
+
+    `bodies` has one collection for each type. `state` must already have the B+trees of `bodies[0]`.
+    """
     state.bodies = tuple(bodies)
     state.memory_size += sum(body.memory_size for body in bodies[1:])
     return state
 
 
 def is_too_mixed(count: int, types: int, others: Sequence[Sibling]) -> bool:
-    """Returns whether an index does not pay, because the key has few members, and also several types or many other versions.
+    """Returns whether a key has too few members for an index to pay, given that it has several content types or many versions
+    that belong to no member.
 
-    `count` is the number of versions of members, and `types` is the number of their types.
+    `count` is the number of versions of members, and `types` is the number of their content types. `others` are the versions
+    that belong to no member.
     """
     return (types > 1 or len(others) > OTHERS_MAX) and count <= max(OTHERS_MAX, len(others))
 
@@ -449,16 +471,19 @@ def derived_class(role: str) -> type[Tree]:
 
 
 def all_trees_of(body: IndexedCollection) -> tuple[Tree, Tree, Tree]:
-    """Returns the rows, the removed fields and the derived tree of one type. An empty tree stands in if there is no derived
-    tree.
+    """Returns the three B+trees of a collection with one content type: its members, its removed fields, and its second index,
+    such as that by score.
+
+    If the collection has no second index, the third tree is empty.
     """
     empty = derived_class(body.content_type).with_root(Leaf([], [], 0), body.rows.snapshot)
     return body.rows, body.removed, body.derived or empty
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
-    """Returns an incomplete collection that has only its type and flags. It serves as the template from which `following`
-    makes a first state.
+    """Returns an incomplete collection that has only the content type `role`, and the attributes `world` and `partial`.
+
+    It serves as the template from which the function `following` makes the first state of a collection.
     """
     empty = IndexedCollection()
     empty.content_type = role
@@ -479,8 +504,9 @@ def following(
     removed: Tree,
     derived: Tree | None,
 ) -> IndexedCollection:
-    """Returns a new collection with the type and flags of `state`, and the given trees, versions and context. It computes the
-    new checksum.
+    """Returns a new collection that is made of the given parts, and computes its checksum.
+
+    The content type and the attributes `world` and `partial` come from `state`.
     """
     # hot path: each attribute of a subclass of bytes takes a slow look-up, so they are set at once.
     vector = [*progress.vector.items()]
@@ -517,7 +543,9 @@ def copy_of(state: IndexedCollection) -> IndexedCollection:
 
 
 def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollection:
-    """Returns the collection with its trees replaced by `trees`, which have the same entries in other pages, in the order of
+    """Returns the collection with its B+trees replaced by `trees`.
+
+    The new trees must have the same entries as the old trees, but may have other pages. They must be in the order of
     `state.trees`.
     """
     bodies = [
@@ -532,8 +560,8 @@ def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollect
 
 
 def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedCollection:
-    """Returns the collection with `others` in place of its versions that belong to no member. The result remembers no recent
-    deltas.
+    """Returns the collection with `others` in place of its versions that belong to no member. The result has an empty history
+    of recent changes.
     """
     other = copy_of(state)
     other.others = tuple(others)
@@ -543,17 +571,19 @@ def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedC
 
 
 def in_latest_snapshot(state: IndexedCollection) -> IndexedCollection:
-    """Returns the same collection with references in place of the pages that flushes have stored since it was made."""
+    """Returns an equal collection that keeps fewer pages in memory. The result refers to the disk for each page that a flush
+    has stored since `state` was made.
+    """
     while (flushed := state.rows.snapshot.flushed) is not None:
         state = with_trees(state, [tree.after(flushed) for tree in state.trees])
     return state
 
 
 def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
-    """Returns a state in the form in which the store keeps it: indexed if it is large or lacks changes, and otherwise as
-    bytes.
+    """Converts a decoded state to the record that the store keeps in memory. It sorts `state.siblings` in place.
 
-    It sorts the state's siblings in place.
+    The result is an `IndexedCollection` if the state is a large collection, or if `missing` has the ids of earlier writes
+    that have yet to arrive. Otherwise the result is plain bytes.
     """
     state.siblings.sort(key=records.order)
     return encode_sorted(state, missing)

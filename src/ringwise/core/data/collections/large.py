@@ -42,10 +42,10 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 
 
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
-    """Returns what a copy that has seen `context` must merge to catch up with the record.
+    """Returns what a copy of a key must merge to catch up with `record`. The copy has seen the writes in `context`.
 
-    That is the whole record if it is small, and otherwise a delta, or b"" if nothing is lacking. Returns None if the record
-    does not remember enough deltas.
+    For a large collection, the result is only the changes that the copy lacks, or b"" if it lacks none. The result is None if
+    the collection does not remember all these changes. Any smaller record is returned whole.
     """
     flag = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
     state = as_indexed(record)

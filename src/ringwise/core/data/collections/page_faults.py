@@ -26,9 +26,9 @@ def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
 
 
 class PageCold(BaseException):
-    """Ends work that needs a page from the disk, but cannot wait, such as the merge of a peer's write.
+    """Aborts work that needs a page from the disk, but cannot wait, such as the merge of a peer's write.
 
-    The work begins again when a worker has called `read`.
+    The attribute `read` is a function that loads the page. A worker thread calls it, and the work then begins again.
     """
 
     def __init__(self, read: Callable[[], object]) -> None:
@@ -36,10 +36,10 @@ class PageCold(BaseException):
 
 
 class PageUnreadable(Exception):
-    """A stored page of a large collection cannot be read.
+    """Says that a stored page of a large collection cannot be read.
 
-    This is no `Failure`, because a script or a MULTI would go on after a `Failure`. The store already knows of the page. So
-    whoever catches the error only has to give up, or to begin again (`RecordLoader.recover`).
+    This error is no `Failure`, because a script or a MULTI would go on after a `Failure`. The store already knows that the
+    page is unreadable. So whoever catches the error only has to give up, or to begin again (`RecordLoader.recover`).
     """
 
     def __init__(self, reason: str, head_key: bytes, is_lasting: bool) -> None:

@@ -30,6 +30,8 @@ _untrack: Callable[[object], None] = PYFUNCTYPE(None, py_object)(("PyObject_GC_U
 
 
 class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
+    """Is a leaf page of a B+tree, with its keys and its values in two lists."""
+
     keys: list[bytes]  # ascending
     values: list[bytes]
     memory_bytes: int
@@ -66,7 +68,7 @@ Child: TypeAlias = Leaf | Branch | Reference
 
 
 class Flushed(NamedTuple):
-    """What a flush has changed of a snapshot."""
+    """Says what a flush has changed in the stored pages of a collection: which pages it has written, and which it has freed."""
 
     snapshot: Snapshot  # the next one
     token: object  # in the pages that it has written
@@ -74,9 +76,12 @@ class Flushed(NamedTuple):
 
 
 class Snapshot:
-    """The stored pages of a collection between two flushes. They stay on the disk while anybody holds this object.
+    """Is a handle on the stored B+tree pages of a collection, as they are between two flushes. The pages stay on the disk
+    while anybody holds this object.
 
-    This class stands for a collection without stored pages. storage/pages/ has the one that reads them.
+    A *reference* is the bytes that name a stored page. The *head* is the record under the collection's key, which has the
+    roots of its trees. This base class stands for a collection without stored pages. The subclass in storage/pages/ reads the
+    disk.
     """
 
     __slots__ = ("__weakref__", "flushed", "found_names")
@@ -100,20 +105,22 @@ class Snapshot:
         return self.load(reference)
 
     def load_many(self, references: list[Reference]) -> Iterable[Page]:
-        """Returns several neighbouring stored pages, for a worker that copies them to another node. No cache needs to keep
-        them.
+        """Returns the stored pages with these references, which are neighbours in a tree.
+
+        The caller is a worker thread that reads each page once, for example to copy it to another node. So the pages need not
+        be cached.
         """
         return map(self.load, references)
 
     def load_encoded(self, references: list[Reference]) -> Iterator[bytes]:
-        """Yields the stored pages with these references as bytes, in the form of `encode_page`. Raises PageUnreadable if one
-        cannot be read.
+        """Yields the stored pages with these references as bytes, as `encode_page` makes them. Raises PageUnreadable if a
+        page cannot be read.
         """
         return map(encode_page, self.load_many(references))
 
     def generation_of(self, key: bytes) -> Any:
-        """Returns the generation of the pages that this snapshot has stored for the head with this storage key, or None if it
-        has none.
+        """Returns the `Generation`, the name under which this snapshot's pages are stored, if they belong to the head with
+        the storage key `key`. Otherwise it returns None.
         """
         return None
 
@@ -123,8 +130,8 @@ class Snapshot:
         return False
 
     def ask_for_purge(self) -> bytes:
-        """Asks the node that stores the pages to remove the collection's ended members (ended_members.py). Returns the
-        storage key of the head.
+        """Asks the node that stores the pages to remove the collection's deleted and expired members in the background.
+        Returns the storage key of the head.
 
         This base class has no stored pages, so only subclasses implement the method.
         """
@@ -132,8 +139,8 @@ class Snapshot:
 
 
 class SharedSnapshot(Snapshot):
-    """Is the snapshot of a cached collection that several keys may use. Each change or flush of it continues with a new
-    snapshot of its own.
+    """Is the `Snapshot`, the handle on stored pages, of a cached collection that several keys may use. A key that changes or
+    flushes the collection gets a new snapshot of its own.
     """
 
     def __init__(self) -> None:

@@ -42,7 +42,9 @@ _TAG = b"\x94\x02"  # with which msgpack begins an `AboutRanges`
 
 
 class KeyRange(NamedTuple):
-    """Describes the reader's entries with low <= key < high by their number and their hash."""
+    """Describes the entries with low <= key < high in the B+tree of a node that compares its collection with a peer's. It has
+    the number of these entries, and their hash.
+    """
 
     low: bytes
     high: bytes | None  # None: up to the end
@@ -51,9 +53,9 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """Is a reader's question whether some ranges of a tree differ at the owner.
+    """Asks an owner of a large collection whether some key ranges of a B+tree differ from those of the asking node.
 
-    The first question leaves `state` empty, and so asks for the collection's head: everything but its members.
+    The first question leaves `state` empty. The owner then answers with everything of the collection but its members.
     """
 
     state: bytes = b""  # the checksum of the owner's record in its first answer
@@ -73,7 +75,9 @@ _decode_answer = msgpack.Decoder(_Answer).decode
 
 
 def ranges_in(question: bytes) -> AboutRanges | None:
-    """Decodes a reader's question about ranges of keys. Returns None for any other kind of question."""
+    """Decodes a peer's question whether some key ranges of a collection's B+tree differ. Returns None for any other kind of
+    question.
+    """
     return _decode_question(question[CHECKSUM_BYTES:]) if question.startswith(_TAG, CHECKSUM_BYTES) else None
 
 
@@ -86,10 +90,12 @@ def is_worth_ranges(record: bytes) -> bool:
 
 
 def answer(record: bytes, question: AboutRanges) -> bytes:
-    """Returns an owner's encoded answer to a question about ranges of keys in its large collection.
+    """Encodes an owner's answer to a peer that asks whether some key ranges of a B+tree differ. `record` is the owner's large
+    collection.
 
-    For each range, the answer says whether it differs, or has its entries. If the question is not about the owner's present
-    state, the answer instead describes that state: everything but its members, and the size and hash of each tree.
+    For each range, the answer either says whether the range differs, or has the owner's entries in that range. A long answer
+    leaves out the last ranges. If the question is not about the owner's present state, the answer describes that state
+    instead. It then has everything but the members, and the size and the hash of each tree.
     """
     trees = _collection_of(record).trees
     if question.state == record[CHECKSUM] and 0 <= question.tree < len(trees):
@@ -126,9 +132,11 @@ def is_answer(record: bytes) -> bool:
 
 
 class Reconciliation:
-    """Builds a mirror of another owner's collection, by asking that owner about the ranges in which their trees differ.
+    """Builds a *mirror*, a local copy of another owner's collection. It asks that owner about the key ranges in which their
+    B+trees differ.
 
-    Between two answers, the caller may replace `trees` by equal trees, such as staged ones.
+    Between two answers, the caller may replace `trees` by equal trees, for example by trees whose pages it has written to the
+    disk.
     """
 
     def __init__(self, like: bytes) -> None:

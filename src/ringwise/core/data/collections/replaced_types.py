@@ -20,30 +20,32 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 
 def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
-    """Returns whether a write should leave the members of the `hidden` types to a purge, which removes them in the
-    background.
+    """Returns whether a write should leave the members of the content types `hidden` in the key, for a background task to
+    remove.
 
-    A type is hidden if the key also has a newer type. The write should leave these members if both they and the remaining
-    members are many, because then neither a delta nor the new state would be small.
+    A type is hidden if the key also has a newer type. The write should leave the hidden members if they are many, and the
+    other members are many, too. In that case, neither the list of removals nor the new state would be small enough to send.
     """
     is_large = any(needs_purge(body.totals) for body in state.bodies if body.content_type in hidden)
     return is_large and is_worth_ranges(with_types(state, state.by_type.keys() - hidden))
 
 
 def flags_for(content_type: str) -> int:
-    """Returns the flags with which a member tombstone asks for the members of this content type to be removed in the
-    background.
+    """Returns the number that marks a content type whose members are to be removed in the background.
 
-    The flags are the type's name as a number, which differs from the flags of other member tombstones: 0, 1 or a stamp.
+    A write stores the number in the field `flags` of a *member tombstone*, a version that records a removal of members. The
+    number is the type's name, read as an integer. So it differs from the `flags` of other member tombstones, which are 0, 1
+    or a timestamp.
     """
     return int.from_bytes(content_type.encode())
 
 
 def replaced_types(record: bytes) -> dict[str, Sibling]:
-    """Returns the content types whose members a write has replaced, but has left to be removed in the background, each with
-    the member tombstone that asks for that.
+    """Returns the content types of a key whose members wait to be removed in the background, because a write of another type
+    has replaced them.
 
-    A later write of such a type cancels the removal.
+    The result maps each such type to the tombstone that asks for the removal. A later write of a replaced type cancels the
+    removal of that type.
     """
     if type(record) is not IndexedCollection:
         return {}
@@ -58,8 +60,8 @@ def replaced_types(record: bytes) -> dict[str, Sibling]:
 
 
 def hidden_bytes(record: bytes, shown: str) -> int:
-    """Returns the bytes of a large collection's members whose type is not `shown`. They do not count towards the size limit
-    of a collection.
+    """Returns the size in bytes of a large collection's members whose content type is not `shown`. These members do not count
+    towards the size limit of a collection.
     """
     bodies = record.bodies if type(record) is IndexedCollection else ()
     return sum(body.totals.size for body in bodies if not shown.startswith(body.content_type))

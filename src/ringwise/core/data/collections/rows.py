@@ -39,9 +39,10 @@ def position_of(entry: Sibling) -> Position:
 
 
 def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
-    """Sorts the items in short runs, and returns an iterator that merges the runs.
+    """Returns an iterator over the items in sorted order. It sorts them in small batches, and merges the batches lazily.
 
-    A worker uses this because Python's threads switch only between two calls, so one long sort would block the event loop.
+    A worker thread uses this instead of `sorted`. One long sort would hold Python's global interpreter lock, and so would
+    block the event loop.
     """
     left = iter(items)
     runs = []
@@ -105,7 +106,7 @@ class Rows(Tree, Mapping[bytes, Row]):
         return leaf.keys[at][self.hash_bytes :], decode_row(leaf.values[at])
 
     def with_row(self, name: bytes, row: Row) -> tuple[Self, Row]:
-        """Returns a new tree in which the member `name` has the versions `row`, and also the versions that it had before.
+        """Returns a pair: a new tree in which the member `name` has the versions `row`, and the member's previous versions.
 
         An empty row removes the member.
         """
@@ -114,9 +115,10 @@ class Rows(Tree, Mapping[bytes, Row]):
         return rows, decode_row(old) if old else ()
 
     def with_rows(self, rows: Mapping[bytes, Row]) -> tuple[Self, dict[bytes, Row]]:
-        """Returns a new tree in which the given members have the given versions, and also their previous versions by name.
+        """Returns a pair: a new tree in which the members in `rows` have the given versions, and a dict of their previous
+        versions by name.
 
-        An empty row removes its member. Members that had no versions are left out of the second result.
+        An empty row removes its member. The dict leaves out the members that had no versions.
         """
         # hot path
         replaced: dict[bytes, bytes] = {}
@@ -127,8 +129,8 @@ class Rows(Tree, Mapping[bytes, Row]):
 
 
 class ListRows(Rows):
-    """Is the tree of a list or a stream, ordered by position. The *entry* of a position is its newest version, which is the
-    one shown.
+    """Is the tree of a list or a stream. It maps each *position*, the sort key of an element, to the versions of that
+    element. The *entry* of a position is its newest version, which clients see.
     """
 
     __slots__ = ()
@@ -151,7 +153,7 @@ class ListRows(Rows):
 
 
 def entry_in(value: bytes) -> Sibling:
-    """Returns the version that an encoded row of a list or a stream shows."""
+    """Decodes the versions of one element of a list or a stream, and returns the newest version, which clients see."""
     row: Row = decode_row(value)
     return row[0] if len(row) == 1 else max(row, key=age_key)
 

@@ -24,7 +24,7 @@ PROBES_SHARE = 8  # to list all members costs as much as to probe for this part 
 
 
 def _rows_of(members: Collection[bytes]) -> Rows | None:
-    """Returns the tree of rows behind the members of a large collection, or None for a small collection.
+    """Returns the B+tree that stores `members`, if they belong to a large collection. Returns None for a small collection.
 
     The tree may also have fields that were removed or have expired.
     """
@@ -37,16 +37,16 @@ def _few_names(members: Collection[bytes], wanted: int) -> list[bytes] | None:
 
 
 def has_absent_names(members: Collection[bytes]) -> bool:
-    """Returns whether the collection still has rows of removed or expired fields, whose names `by_hash` may yield."""
+    """Returns whether the collection still stores removed or expired fields. `by_hash` may yield the names of such fields."""
     return (rows := _rows_of(members)) is not None and rows.size > len(members)
 
 
 def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tuple[int, bytes]]:
-    """Returns an iterator over (hash, name) of the members in ascending order, from the 64-bit hash `start` on. `SSCAN` and
-    its kin use it.
+    """Returns an iterator over (hash, name) of the members in ascending order, from the 64-bit hash `start` on. `SSCAN`,
+    `HSCAN` and `ZSCAN` use it. `wanted` is about how many members the caller will take.
 
-    It may also yield removed or expired fields, because any number of these can come before the next member. `wanted` is
-    about how many members the caller will take.
+    The iterator may also yield removed or expired fields. It does not skip them, because any number of them can come before
+    the next member, so that skipping could take very long.
     """
     if (rows := _rows_of(members)) is None:
         return iter(sorted((hashed, name) for name in members if (hashed := xxh3_64_intdigest(name)) >= start))
@@ -60,8 +60,8 @@ def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tup
 def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes]:
     """Returns `count` different random members, or all members if there are fewer.
 
-    A negative `count` asks for that many members with repetitions allowed. The call pauses if it meets many expired fields
-    (B6).
+    A negative `count` asks for `-count` members, with repetitions allowed. If the call meets many expired fields, it pauses
+    to let other tasks run (B6).
     """
     size = len(members)
     rows = _rows_of(members)

@@ -27,7 +27,11 @@ from ringwise.core.data.collections.pages import (
 
 
 class Pages(Struct, array_like=True, gc=False):
-    """Has the next pages of one collection. The head follows the last page, in this batch or in a later one."""
+    """Has the next B+tree pages of a collection that is being sent in batches.
+
+    The collection's *head*, the record with the roots of its trees, follows the last page, in the same batch or in a later
+    one.
+    """
 
     key: bytes  # The head has this storage key.
     first: int  # The first of these pages has this number.
@@ -35,15 +39,17 @@ class Pages(Struct, array_like=True, gc=False):
 
 
 def check_pages(pages: Pages) -> None:
-    """Raises msgspec.DecodeError unless each content has the form of a page."""
+    """Raises msgspec.DecodeError unless each item of `pages.contents` decodes as a B+tree page."""
     for content in pages.contents:
         decode_page(content)
 
 
 def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Generator[Pages, None, bytes]:
-    """Yields the pages of a collection for sending, and returns its head, the encoded context and roots of its trees.
+    """Yields the B+tree pages of the collection `state` for sending. Then it returns the collection's *head*, a record with
+    the causal context and the roots of the trees.
 
-    A small collection has all its pages in the head, and yields nothing. Raises PageUnreadable if a page cannot be read.
+    For a small collection, the function yields nothing, because the head has all pages. Raises PageUnreadable if a page
+    cannot be read.
     """
     if is_inline(state):
         return encode_head(record, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
@@ -79,7 +85,9 @@ def _pages_below(key: bytes, page: Page, snapshot: Snapshot, numbers: Iterator[i
 
 
 def _numbered(key: bytes, content: bytes, child: Child, numbers: Iterator[int]) -> Generator[Pages, None, bytes]:
-    """Yields one page under the next number, and returns the reference to it."""
+    """Yields the encoded B+tree page `content` for sending, under the next number from `numbers`. Returns the bytes by which
+    the page's parent refers to it: that number and the page's hash.
+    """
     number = next(numbers)
     yield Pages(key, number, [content])
     return number.to_bytes(NUMBER_BYTES) + hash_of(child).to_bytes(8)

@@ -31,21 +31,21 @@ T = TypeVar("T")
 
 
 class Sieve(Protocol):
-    """Selects, or *takes*, some versions of a collection. Equal sieves take the same versions."""
+    """Is a filter that selects, or *takes*, some versions of a collection. Equal sieves take the same versions."""
 
     def takes(self, version: Sibling) -> bool: ...
 
     def takes_all(self, progress: Progress, totals: Totals) -> bool | None:
-        """Returns True if the sieve takes all members of a collection with this progress and these totals, and False if it
-        takes none.
+        """Returns True if the sieve takes all members of a collection, and False if it takes none. Returns None if only
+        reading the members can tell.
 
-        Returns None if only reading the members can tell.
+        `progress` is the collection's causal context. `totals` has bounds on its timestamps.
         """
         ...
 
 
 class Seen(Struct, frozen=True):
-    """Is a sieve that takes the versions that a context has seen."""
+    """Is a filter that selects the versions that a causal context has seen."""
 
     context: Progress
 
@@ -65,29 +65,36 @@ class Seen(Struct, frozen=True):
 
 
 class Sifted(NamedTuple):
-    """Has the smaller side of a collection that a sieve has divided: the versions that it takes, or those that it leaves."""
+    """Has the smaller of the two groups into which a filter has divided a collection: the selected versions, or the remaining
+    versions.
+    """
 
     few: list[Sibling]
     are_left: bool  # True if `few` are the versions that the sieve leaves, False if it takes them
 
 
 class LargeSides(NamedTuple):
-    """Says that the versions that a sieve takes, and those that it leaves, are both too many to keep in memory."""
+    """Says that the versions of a collection that a filter selects, and the remaining versions, are both too many to keep in
+    memory.
+    """
 
     fewer_are_left: bool
     some_left: list[Sibling]
 
 
 class AllPagesNeeded(PageCold):
-    """Ends work that cannot wait, but would have to read all pages of a collection.
+    """Aborts work that cannot wait, but would have to read all pages of a collection.
 
-    Its `read` does nothing, because a read of all pages would hold up other work that waits for single pages.
+    Unlike in a plain `PageCold`, the function `read` loads nothing. A read of all pages would hold up other work that waits
+    for single pages.
     """
 
 
 class _Noted(Totals, dict=True, gc=True):
-    """Is a `Totals` that also caches the results of sifting. Totals stay with their state through flushes, and go into the
-    next revision.
+    """Is a `Totals` that also caches which versions of its collection some filters have selected.
+
+    The cache is kept here because a state keeps its `Totals` through flushes. Later states can also find it, in their history
+    of recent changes.
     """
 
     @property
@@ -102,11 +109,11 @@ class _Noted(Totals, dict=True, gc=True):
 
 
 def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
-    """Divides the versions of a collection's members into those that the sieve takes and those that it leaves, and returns
-    whichever are fewer.
+    """Divides the versions of a collection's members into two groups: those that the filter `sieve` selects, and the rest.
+    Returns one group, usually the smaller, and says which group that is.
 
-    It reads all pages, unless the answer follows from the totals, an earlier result or the recent deltas. So it may raise
-    PageCold or PageUnreadable.
+    The function reads all pages, unless the answer follows from `state.totals`, or from an earlier result and the changes
+    since. So it may raise PageCold or PageUnreadable.
     """
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
@@ -127,8 +134,8 @@ def needs_purge(totals: Totals) -> bool:
 
 
 def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
-    """Returns whether the versions that the sieve takes, and those that it leaves, may both be too many for memory. This
-    reads no page.
+    """Returns whether the versions that the filter `sieve` selects in a collection, and the remaining versions, may both be
+    too many for memory. It reads no page.
     """
     if memory_of(state.totals) <= 2 * FEW_BYTES:
         return False
@@ -136,10 +143,12 @@ def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
 
 
 def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
-    """Checks whether the versions that the sieve takes, and those that it leaves, are both too many for memory.
+    """Checks whether the versions that the filter `sieve` selects in a collection, and the remaining versions, are both too
+    many for memory.
 
-    If so, it returns which are fewer, and a sample of the versions that are left. Otherwise it returns None, and caches what
-    it has read for `sift`. It may raise PageCold or PageUnreadable.
+    If so, the result says which group is smaller, and has a sample of the remaining versions. Otherwise the result is None.
+    The function caches what it has found, so that `sift` need not read the pages again. It may raise PageCold or
+    PageUnreadable.
     """
     if not may_have_two_large_sides(state, sieve):
         return None
@@ -175,10 +184,10 @@ def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
 
 
 def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
-    """Returns `rows` wrapped so that iterating over them pauses the caller's fiber from time to time (B6). `count` is their
-    number.
+    """Wraps the iterable `rows`, so that a loop over it pauses from time to time to let other tasks run (B6). `count` is the
+    number of rows.
 
-    Raises AllPagesNeeded if the rows are many, and the caller may not wait, because the pass would then block the event loop.
+    Raises AllPagesNeeded if the rows are many, and the caller must not pause. The loop would then block the event loop.
     """
     if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)

@@ -17,7 +17,11 @@ _NEVER = (1 << 64) - 1  # above any stamp
 
 
 class Totals(msgspec.Struct, gc=False):
-    """Sums and limits over all versions of a collection, which a change updates without a look at the other versions."""
+    """Has sums and bounds over all versions of a collection, such as their size and their greatest timestamp. For a hash, it
+    also has the first and the last expiry of its fields.
+
+    A write updates the totals without reading the versions that it does not change.
+    """
 
     hash: int = 0  # XOR of the hashes of all versions
     size: int = 0  # of all versions as bytes
@@ -76,8 +80,8 @@ class Totals(msgspec.Struct, gc=False):
         )
 
     def plus(self, other: Totals) -> Totals:
-        """Returns the totals of this set of versions together with another set. The first and the last expiry stay those of
-        this set.
+        """Returns the totals over the versions of both `self` and `other`. The first and the last expiry come from `self`
+        alone.
         """
         return Totals(
             self.hash ^ other.hash,

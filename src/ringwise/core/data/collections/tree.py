@@ -54,7 +54,11 @@ _keys_of = attrgetter("keys")
 
 
 class Tree:
-    """Is an immutable B+tree from bytes to bytes. A change returns a new tree. Subclasses say what the keys and values mean."""
+    """Is an immutable B+tree from bytes to bytes. A change returns a new tree. Subclasses say what the keys and values mean.
+
+    The *rank* of an entry is its index in the order of the keys. A page is either in memory or on the disk. The tree reads
+    pages from the disk through its `snapshot`.
+    """
 
     __slots__ = ("__weakref__", "memory_bytes", "root", "size", "snapshot")
 
@@ -140,7 +144,7 @@ class Tree:
     def leaves(self, start: int, end: int, below: Page | None = None) -> Iterator[Leaf]:
         """Yields the entries with start <= rank < end as leaves. `below` is the page at which to begin, by default the root.
 
-        It loads the children of a branch together, which suits a worker that copies many entries.
+        The method loads the children of a branch together, which is faster for a caller that copies many entries.
         """
         page = below or self.root
         if isinstance(page, Branch):
@@ -153,8 +157,8 @@ class Tree:
             yield page if len(keys) == len(page.keys) else leaf_of(keys, page.values[part])
 
     def in_memory(self, below: Page | None = None) -> Page:
-        """Returns the root, or the page `below`, with all pages under it loaded into memory. It may read the disk, so it is
-        for a worker.
+        """Returns the root, or the page `below`, with all pages under it loaded into memory. It may read the disk, so it
+        should run in a worker thread.
         """
         page = below or self.root
         if isinstance(page, Leaf):
@@ -176,8 +180,9 @@ class Tree:
     # -- changes
 
     def swap(self, key: bytes, value: bytes | None) -> tuple[Self, bytes | None]:
-        """Returns a new tree in which `key` has this value, and also the key's previous value or None. A value of None
-        removes the key.
+        """Returns a pair: a new tree in which `key` has this value, and the key's previous value or None.
+
+        If `value` is None, the key is removed.
         """
         # hot path
         page: Any = self.root
@@ -247,17 +252,19 @@ class Tree:
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def extended(self, leaves: list[Leaf]) -> Self:
-        """Returns the tree with these new leaves at its end. Their keys have to ascend, and to be above all present ones."""
+        """Returns the tree with these new leaves at its end. The keys of the leaves must ascend, and must be greater than all
+        keys of the tree.
+        """
         change = _Change(self, {}, {})
         root = _root_of(change.behind(self.root, leaves))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def after(self, flushed: Flushed) -> Self:
-        """Returns a tree with the same entries that uses the snapshot after a flush. Pages that the flush has written become
-        references.
+        """Returns a tree with the same entries that reads the disk as the flush `flushed` has left it. The result no longer
+        keeps the pages in memory that the flush has written.
 
-        If the flush has stored a state from which this tree does not descend, the pages that only this tree needs are read
-        into memory.
+        The flush may have stored a tree from which this tree does not descend, and may have freed pages that this tree still
+        needs. Such pages are read into memory.
         """
         return self.with_root(self._page_after(self.root, flushed), flushed.snapshot)
 
@@ -275,7 +282,9 @@ class Tree:
 
 
 class _Change:
-    """Applies one change of many entries to a tree, by copying the pages on the way to them."""
+    """Applies one change of many entries to an immutable B+tree. It copies each page on the paths from the root to these
+    entries.
+    """
 
     __slots__ = ("_entries", "_replaced", "_tree", "growth")
 
@@ -286,8 +295,8 @@ class _Change:
         self.growth = 0  # of memory, in bytes
 
     def below(self, page: Child, changed: list[bytes]) -> _Pages:
-        """Applies the changes of the sorted keys `changed` to the subtree at `page`. Returns the separators and the pages
-        that replace that page.
+        """Applies the changes of the sorted keys `changed` to the subtree at `page`. Returns a pair: the separator keys
+        between the pages that replace `page`, and these pages.
         """
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
@@ -314,8 +323,8 @@ class _Change:
         return ([], [after]) if keys is page.keys else _split_branch(after, page is self._tree.root)
 
     def behind(self, page: Child, leaves: list[Leaf]) -> _Pages:
-        """Appends leaves to the subtree at `page`, which is the last page of its level. Returns the separators and the pages
-        that replace that page.
+        """Appends leaves to the subtree at `page`, which is the last page of its level. Returns a pair: the separator keys
+        between the pages that replace `page`, and these pages.
         """
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
@@ -355,7 +364,8 @@ def _hash_of_change(key: bytes, old: bytes | None, new: bytes | None) -> int:
     """Returns the number to XOR into a leaf's hash when the value of `key` changes from `old` to `new`. None means that the
     key is absent.
 
-    So a flush need not hash the other entries of the leaf.
+    This update keeps the leaf's hash current. So a flush, which stores that hash, need not hash all entries of the leaf
+    again.
     """
     # hot path
     return (0 if old is None else xxh3_64_intdigest(key + old)) ^ (0 if new is None else xxh3_64_intdigest(key + new))
@@ -377,7 +387,9 @@ def _split_leaf(leaf: Leaf) -> _Pages:
 
 
 def divided(leaf: Leaf) -> list[Leaf]:
-    """Divides a leaf of any size into leaves that fit, of about equal size. An empty one gives none."""
+    """Divides a B+tree leaf of any size into leaves of about equal size that keep to the size limit. For an empty leaf, it
+    returns an empty list.
+    """
     keys, values = leaf.keys, leaf.values
     if leaf.memory_bytes <= (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX):
         return [leaf] if keys else []

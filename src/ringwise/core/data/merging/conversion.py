@@ -35,16 +35,19 @@ from ringwise.core.errors import RecordDamaged
 
 
 def ordinary_state(record: bytes) -> bytes:
-    """Returns the record that the key had before it became linearizable, or b"" if an accepted state has replaced that record
-    for good.
+    """Returns the non-linearizable state that a *register*, the Paxos record of release 0.4.0, keeps from before its key
+    became linearizable.
+
+    Returns b"" if a state that Paxos has accepted has replaced that earlier state for good. A record that is no register is
+    returned unchanged.
     """
     register = decode(record)
     return register.state if register.accepted == NO_BALLOT else register.base
 
 
 def without_promise(record: bytes) -> bytes:
-    """Returns the state inside a register (the Paxos record of release 0.4.0) whose owner has promised a ballot but accepted
-    nothing.
+    """Unwraps a *register*, the Paxos record of release 0.4.0, if it has accepted no ballot. The result is the state inside,
+    without the promised ballot.
 
     Any other record is returned unchanged.
     """
@@ -53,9 +56,10 @@ def without_promise(record: bytes) -> bytes:
 
 
 def with_state(record: bytes, state: bytes) -> bytes:
-    """Returns a register (the Paxos record of release 0.4.0) with its state replaced by `state`, and its ballots kept.
+    """Returns `record` with `state` in place of its state, if `record` is a *register*, the Paxos record of release 0.4.0.
+    The register keeps its ballots.
 
-    For any other record, it returns `state` itself. This is the reverse of `record.state_of`.
+    For any other record, the function returns `state` itself. It is the reverse of `state_of`.
     """
     return decode(record)._replace(state=state).encode() if needs_conversion(record) else state
 
@@ -86,21 +90,24 @@ def hides_ordinary_state(record: bytes) -> bool:
 
 
 def without_dead_state(record: bytes, stamp: int) -> bytes | None:
-    """Returns what a round of tombstone collection (V8) leaves of a dead register, the Paxos record of release 0.4.0.
+    """Returns what one round of tombstone collection (V8) leaves of a deleted or expired key's *register*, the Paxos record
+    of release 0.4.0.
 
-    The first round leaves only the promised ballot, and the next round leaves b"". If both went at once, an owner that has
-    dropped its promise could acknowledge an ordinary write, which the accepted state of a slower owner would then replace.
-    Returns None if the register has to stay: it keeps the key's earlier ordinary record, or has promised a ballot after
-    `stamp`, whose proposer may still use it.
+    The first round leaves only the promised ballot, and the next round leaves b"". Returns None if the register has to stay
+    as it is. That is so if it still keeps the record from before the key became linearizable. It is also so if its promised
+    ballot is later than the timestamp `stamp`, because the proposer may still use that ballot.
     """
     register = decode(record)
     if register.base or stamp_of(register.promised) > stamp:
         return None
+    # The state and the promise go in separate rounds. Otherwise an owner that has dropped its promise could acknowledge an
+    # ordinary write, which the accepted state of a slower owner would then replace.
     return b"" if register.accepted == NO_BALLOT else Register(register.promised, NO_BALLOT, b"").encode()
 
 
 def checked_parts(record: bytes) -> tuple[int, list[bytes]]:
-    """Returns the greatest stamp of a register's ballots, and the ordinary records inside the register.
+    """Takes apart a *register*, the Paxos record of release 0.4.0. Returns the greatest timestamp of its ballots, and the
+    records that it wraps.
 
     Raises RecordDamaged if the register's checksum does not match.
     """
@@ -115,14 +122,17 @@ def checked_parts(record: bytes) -> tuple[int, list[bytes]]:
 
 
 def is_logged_change(row: bytes) -> bool:
-    """Returns whether a row of the commit log is the change of a register. Only releases up to 0.4.0 have logged such rows."""
+    """Returns whether an entry of the commit log is a change to the Paxos record of a linearizable key. Only releases up to
+    0.4.0 have logged such entries.
+    """
     return is_change(row)
 
 
 def after_logged_change(record: bytes, row: bytes) -> bytes | None:
-    """Applies the logged change of a register to the record, and returns the result.
+    """Applies the commit log entry `row` to `record`, and returns the result. The entry is a change to a Paxos record of
+    release 0.4.0.
 
-    Returns None if the change in `row` was made from another record.
+    Returns None if the change was made from another record.
     """
     change = decode_change(row)
     state = state_of(record)
@@ -135,8 +145,9 @@ def after_logged_change(record: bytes, row: bytes) -> bytes | None:
 
 
 def is_past_change(record: bytes, row: bytes) -> bool:
-    """Returns whether the logged change of a register in `row` is obsolete: the record is gone, or has accepted a ballot at
-    least as great.
+    """Returns whether the commit log entry `row`, a change to a Paxos record of release 0.4.0, is obsolete.
+
+    It is obsolete if the key's present `record` is empty, or has accepted a ballot that is at least as great as the entry's.
     """
     return not record or decode(record).accepted >= decode_change(row).accepted
 
@@ -145,20 +156,20 @@ def is_past_change(record: bytes, row: bytes) -> bool:
 
 
 def is_refused(theirs: bytes, merged: bytes) -> bool:
-    """Returns whether the merged record lacks a later state that another owner has accepted in `theirs`, a Paxos record of
-    release 0.4.0.
+    """Returns whether a merge has refused a later state that another owner has accepted. `theirs` is that owner's Paxos
+    record of release 0.4.0, and `merged` is the result of the merge.
 
-    Then repair cannot make the owners equal, and only a round of Paxos can.
+    After such a refusal, repair cannot make the owners equal. Only a round of Paxos can.
     """
     return not has_linearizable_flag(merged) and decode(merged).accepted < decode(theirs).accepted
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the non-linearizable states in `inputs` that their merge, `merged`, has left out because the key is linearizable
-    (V10).
+    """Yields the non-linearizable states in the records `inputs` that a merge has left out because the key is linearizable
+    (V10). `merged` is the result of that merge.
 
-    Such a state counts as left out even if the accepted state of a register (release 0.4.0) has seen it, because Paxos may
-    not choose that accepted state.
+    `merged` may be a Paxos record of release 0.4.0. A state then counts as left out even if the record's accepted state
+    includes it, because Paxos may never choose that accepted state.
     """
     kept = ordinary_state(merged)
     for each in inputs:
@@ -169,12 +180,12 @@ def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) -> bytes:
-    """Returns the record that an owner should store after it has lost its own. `merged` is the merge of the other owners'
-    records, `inputs`.
+    """Returns the record that an owner should store after it has lost its own record of a key. `inputs` are the other owners'
+    records, and `merged` is their merge. `owners` is the number of owners.
 
-    The result is `merged`, unless that is a register of release 0.4.0 whose state was accepted without a Paxos prepare.
-    Storing such a state would count as this owner's acceptance. So it is left out if it can no longer be chosen, because too
-    many of the `owners` have ordinary writes that it lacks.
+    The result is `merged`, with one exception. `merged` may be a Paxos record of release 0.4.0 whose state was accepted
+    without a prepare. By storing that state, this owner would accept it, too. So the result leaves the state out if Paxos can
+    no longer choose it. That is so if too many owners have non-linearizable writes that the state lacks.
     """
     fast = decode(merged)
     if not is_fast(fast.accepted):
@@ -189,11 +200,11 @@ def without_failed_state(merged: bytes, inputs: Iterable[bytes], owners: int) ->
 
 
 def lasting(copies: Collection[bytes], votes: Sequence[bytes], owners: int) -> bytes | None:
-    """Returns the newest of `copies` whose accepted state Paxos may have chosen, so that a client may have seen it, or None
-    if there is no such copy.
+    """Returns the newest of `copies` whose accepted state Paxos may have chosen, or None if there is no such copy. A client
+    may have seen such a state.
 
-    The copies are registers, the Paxos records of release 0.4.0. `votes` are the records of a majority of the `owners`, with
-    b"" for an owner that has no record.
+    The copies are Paxos records of release 0.4.0. `owners` is the number of the key's owners. `votes` are the records of a
+    majority of these owners, with b"" for an owner that has no record.
     """
     ballots = [decode(each).accepted for each in votes]
 

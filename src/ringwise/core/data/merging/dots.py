@@ -64,8 +64,10 @@ _actor_of = attrgetter("actor")
 class DotSource:
     """Issues the dots of one node, and makes the records of its writes.
 
-    A dot names a write by an *actor* and a counter. An actor consists of the node's id, its incarnation and an epoch. After a
-    clean stop, the next start continues with `prefix` and `next_epoch`.
+    A *dot* is the unique id of a version: an actor and a counter. An *actor* is a name under which the node writes, as in a
+    version vector. It consists of the node's id, its incarnation and a serial number, the *epoch*. The *incarnation* changes
+    when the node may have lost records. After a clean stop, the next start continues with `prefix` and `next_epoch`. A
+    *stamp* is the timestamp of a version.
     """
 
     __slots__ = ("next_epoch", "prefix", "retired")
@@ -77,10 +79,11 @@ class DotSource:
         self.retired = bytearray()  # a bit for each key epoch that was in a dropped record
 
     def retire(self, record: bytes) -> None:
-        """Makes sure that this node never again writes as one of its actors in `record`, which the node is dropping.
+        """Makes sure that this node never again writes as one of its actors in `record`. The node calls this when it drops
+        that record.
 
-        A client may later return an old context with a smaller counter of such an actor. If the node counted on from there,
-        it would issue a dot twice (V2).
+        A client may later send an old context that has a smaller counter of such an actor. If the node counted on from that
+        counter, it would issue a dot twice (V2).
         """
         if type(record) is bytes and self.prefix not in record:  # as in most records
             return
@@ -96,16 +99,15 @@ class DotSource:
 
     @property
     def next_actor(self) -> bytes:
-        """Returns the actor that this node will begin next, without using it.
+        """Returns the next new actor of this node, without using it up.
 
-        It is greater than all actors that this incarnation has used so far, and not greater than any that it will use.
+        All actors that this incarnation has used so far are smaller than the result. None of its future new actors is
+        smaller.
         """
         return self.prefix + self.next_epoch.to_bytes(6)
 
     def single_use_actor(self) -> bytes:
-        """Returns a new actor whose dots the caller numbers by itself. The actor is retired at once, so no later write uses
-        it.
-        """
+        """Returns a new actor whose dots the caller numbers by itself. This object never issues a dot of that actor."""
         self._retire(self.next_epoch)
         return self._new_actor()
 
@@ -236,11 +238,11 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """Returns the record `old` with one new version in place of the versions `replaced`, or of all versions if that is
-        None.
+        """Returns the record `old` with one new version in place of the versions `replaced`. If `replaced` is None, all
+        versions are replaced.
 
-        `role` is the content type of the new version, which is a tombstone, a contribution to a counter or an expiry. This
-        gives the same result as `replace`, and is quicker for a record that is no collection.
+        The new version is a tombstone, an increment of a counter, or an expiry. `role` is its content type. The result equals
+        that of `replace`, but this method is quicker for a record that is no collection.
         """
         # hot path
         if not old and stamp:
@@ -286,10 +288,11 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """Returns the record `old` with new versions in place of the versions `replaced`, or of all versions if that is None.
+        """Returns the record `old` with new versions in place of the versions `replaced`. If `replaced` is None, all versions
+        are replaced.
 
-        `new` has the content type and the value of each new version. The versions `replaced` must come from `old`. So this
-        gives the same result as `write_each`, without building a context.
+        `new` has the content type and the value of each new version. The versions `replaced` must come from `old`. The result
+        equals that of `write_each` with a context of just these versions, but this method need not build that context.
         """
         # hot path
         if (indexed := as_indexed(old)) is not None:
@@ -369,10 +372,12 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """Returns a large collection with the versions `new` in place of `replaced`, which includes `Bulk` placeholders.
+        """Returns the large collection `old` with the versions `new` in place of `replaced`, which includes `Bulk`
+        placeholders.
 
-        Each placeholder stands for many members, which are removed together (ended_members.py). Very many members of a
-        replaced type are only hidden, and removed later (replaced_types.py).
+        Each placeholder stands for many members, which are removed together (ended_members.py). If the write replaces a
+        content type with very many members, these members are only hidden. A background task removes them later
+        (replaced_types.py).
         """
         bulks = [each for each in replaced if type(each) is Bulk]
         single = [each for each in replaced if type(each) is not Bulk]
@@ -398,9 +403,9 @@ class DotSource:
     ) -> bytes:
         """Returns the record `old` after a write of several versions, which share one stamp and get a new dot each.
 
-        `new` has the content type and the value of each version. They replace the versions that `context` has seen, or all
-        versions if it is None. Their stamp exceeds all stamps of the record. With `derived`, it only has to exceed the stamp
-        of the context.
+        `new` has the content type and the value of each new version. The new versions replace the versions that `context` has
+        seen, or all versions if `context` is None. They get `stamp`, or a greater stamp if that is needed to exceed the
+        stamps of the context and of the record. With `derived`, their stamp only has to exceed that of the context.
         """
         state = as_indexed(old) or records.unpack(old)
         if old or context:
@@ -437,8 +442,8 @@ class DotSource:
     def _last_dot(self, counters: Iterable[Dot]) -> Dot:
         """Returns the dot from which this node can count on, or (b"", 0) if there is none.
 
-        `counters` has the last dot of each actor. The result is the greatest of these whose actor belongs to this
-        incarnation, is not retired, and has counters left.
+        `counters` has the last dot of each actor in a record. The result is the greatest usable dot among them. A dot is
+        usable if its actor belongs to this incarnation, has counters left, and was not given up (`retire`).
         """
         found = b"", 0
         for dot in counters:
@@ -448,11 +453,11 @@ class DotSource:
         return found
 
     def _next_dot(self, record: DotSet, client: DotSet) -> Dot:
-        """Returns the dot for this node's next write of a record: the successor of its last dot there, or the first dot of a
-        new actor.
+        """Returns the dot for this node's next write of a key. `record` has the dots that the key's record has seen, and
+        `client` has those of the client's context.
 
-        It takes a new actor if the record has no usable dot of this node, or if the client has seen a later dot than the
-        record (V2).
+        The result follows this node's last dot in `record`. It is the first dot of a new actor instead if `record` has no
+        usable dot of this node, or if the client has seen a later dot of this node than the record has (V2).
         """
         own = record.last_counters(self.prefix)
         intact = not (client.vector or client.cloud) or all(

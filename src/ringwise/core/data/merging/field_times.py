@@ -33,9 +33,9 @@ class Expiries(NamedTuple):
 
 
 def expiries_around(record: bytes, wall_ms: int) -> Expiries:
-    """Returns when the key or one of its hash fields last expired up to `wall_ms`, what expired then, and when the next
-    expiry is.
+    """Returns the expiries of a key and of its hash fields that are nearest to `wall_ms`.
 
+    The result has the time of the last expiry up to `wall_ms`, what expired at that time, and the time of the next expiry.
     Raises PageUnreadable if a page of the hash cannot be read.
     """
     life = lifetime(record)
@@ -63,10 +63,11 @@ def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
 
 
 def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Returns whether a change from `before` to `after` would bring back a hash field that has expired while the change was
-    under way.
+    """Returns whether a change from the record `before` to the record `after` would bring back a hash field that has expired
+    while the change was under way.
 
-    The change began at `then_ms`. The fiber pauses if many fields have expired between then and `now_ms` (B6).
+    The change began at `then_ms`, and ends at `now_ms`. If many fields have expired in between, the call pauses to let other
+    tasks run (B6).
     """
     state = versions.expiring_hash(before)
     if state is None or state.expiries is None:
@@ -83,18 +84,19 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
 def needs_agreement(state: bytes, certain_ms: int) -> bool:
     """Returns whether the owners of a linearizable hash have yet to agree that a field has expired.
 
-    That is so if a field expires by `certain_ms`, but after the time up to which they have agreed on expiries so far.
+    The hash `state` records the time up to which its owners have agreed on expiries. The result is True if a field expires
+    after that time, and no later than `certain_ms`.
     """
     expiring = versions.expiring_hash(state)
     return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)
 
 
 def with_agreed_time(state: bytes, certain_ms: int, dots: DotSource) -> bytes:
-    """Returns a linearizable hash with `certain_ms` noted as its agreed time, so that all fields that expire by then are
-    gone.
+    """Returns the linearizable hash `state` after a write that declares all fields gone that expire by `certain_ms`. The
+    owners have to agree on that write.
 
-    One member tombstone holds the time, however many fields expire. This is no write of a client, so its stamp is just above
-    the other stamps.
+    The write stores the time in one tombstone, however many fields expire. It comes from no client, so its timestamp is only
+    just above the other timestamps of the hash.
     """
     tombstones = [each for each in versions.living_versions(state) if each.content_type == MEMBER_TOMBSTONE]
     return dots.replace(state, [(MEMBER_TOMBSTONE, tombstone_value(tombstones, agreed_ms=certain_ms))], tombstones, 0)

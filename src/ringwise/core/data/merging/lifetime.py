@@ -37,7 +37,9 @@ _new = tuple.__new__  # the constructor of a named tuple is a function in Python
 
 
 class Lifetime(NamedTuple):
-    """Says when a key ends, and when its record can be collected. All times are wall-clock milliseconds."""
+    """Says from when a key is absent, because it is deleted or has expired, and when tombstone collection can remove its
+    record. All times are wall-clock milliseconds.
+    """
 
     ends_ms: int  # from then on the key is absent. 0: it is deleted
     due_ms: int  # nothing of the record can be collected before
@@ -46,8 +48,10 @@ class Lifetime(NamedTuple):
 
     @property
     def look_ms(self) -> int:
-        """Returns when tombstone collection must first examine the record: to remove it, or to take its expired key out of
-        the counts.
+        """Returns when tombstone collection must first examine the record.
+
+        That is usually when it can remove something. If the record stays long after its key has expired, it is the time of
+        the expiry, so that the key no longer counts in the number of keys.
         """
         return min(self.ends_ms, self.due_ms) if self.lingers else self.due_ms
 
@@ -57,9 +61,11 @@ NO_RECORD = Lifetime(0, NEVER)
 
 
 def lifetime(record: bytes) -> Lifetime:
-    """Returns when the key of a record ends, and when tombstone collection may remove the record or some of its members.
+    """Returns from when the key of a record is absent, and when tombstone collection may remove the record or some of its
+    members.
 
-    This takes a few microseconds, even for a large collection, unless its members have several lifetimes.
+    This takes a few microseconds, even for a large collection, unless the members of the collection disappear at different
+    times.
     """
     if not record:
         return NO_RECORD
@@ -110,9 +116,10 @@ def lifetime(record: bytes) -> Lifetime:
 
 
 def quick_lifetime(record: bytes) -> Lifetime | None:
-    """Returns the lifetime of a record if the event loop can find it quickly.
+    """Returns when the key of a record expires, and when the record can be garbage-collected, if the event loop can find that
+    quickly.
 
-    Returns None if that would read all pages of a large collection. A worker then has to call `lifetime`.
+    Returns None if the answer needs all pages of a large collection. A worker thread then has to call `lifetime`.
     """
     if (
         type(record) is not IndexedCollection
@@ -134,7 +141,9 @@ def quick_lifetime(record: bytes) -> Lifetime | None:
 
 
 def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:
-    """Returns the lifetime adjusted for a hash whose first field expires at `first_ms`. Collection is due by then."""
+    """Returns `life` adjusted for a hash whose first field expires at `first_ms`. In the result, tombstone collection is due
+    at that time or earlier.
+    """
     return life._replace(due_ms=min(life.due_ms, first_ms), fields_ms=first_ms)
 
 
@@ -147,10 +156,10 @@ def _has_members(indexed: IndexedCollection) -> bool:
 
 
 def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
-    """Returns the lifetime of a counter or string with these versions.
+    """Returns when a counter or a string with these versions expires, as a `Lifetime`.
 
-    Returns None if the key shows no value at any time, or if it has several values, because an older value may outlive the
-    newest.
+    Returns None if the key shows no value at any time. It also returns None if the key has several values, because an older
+    value may outlive the newest.
     """
     if [each.content_type for each in siblings].count("") > 1:
         return None
@@ -162,11 +171,11 @@ def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
 
 
 def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
-    """Returns the lifetime of a small collection, or None if that needs a closer examination. `roles` are the content types
-    of its versions.
+    """Returns when a small collection with these versions expires, as a `Lifetime`, or None if that needs a closer
+    examination. `roles` are the content types of the versions.
 
-    The quick answer needs evidence that the collection has members: all versions are later than any DEL, and no field has
-    both a removal and another version.
+    The function answers only if the key has one type, and evidently has members. For that, all versions must be later than
+    any `DEL`, and no field may have both a removal and another version.
     """
     entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
     tombstones = (
@@ -194,9 +203,11 @@ def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifeti
 
 
 def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
-    """Returns the lifetime of a collection that has members, or None if some members outlive its first expiry.
+    """Returns when a collection that has members expires, as a `Lifetime`. Returns None if some members outlive the key's
+    first expiry.
 
-    `others` includes the expiries of the key. `stamp` is the greatest stamp in the collection.
+    `others` are versions of the key, and must include all that hold its expiries. `stamp` is the greatest timestamp in the
+    collection.
     """
     first = None
     for each in others:
@@ -208,7 +219,10 @@ def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
 
 
 def _by_trial(record: bytes) -> Lifetime:
-    """Returns the lifetime of any record in the slow, general way. A record with an unreadable page counts as living for ever."""
+    """Returns the `Lifetime` of any record in the slow, general way: it tests what the record shows at each of its expiries.
+
+    A record with an unreadable page counts as never expiring.
+    """
     try:
         return _at_expiries(record)
     except PageUnreadable:  # S4: as a damaged record, it counts as a key. The store makes the summary of its slot anew
@@ -216,8 +230,9 @@ def _by_trial(record: bytes) -> Lifetime:
 
 
 def _at_expiries(record: bytes) -> Lifetime:
-    """Returns the lifetime of a record by testing what it shows at each of its expiries, which are the only times when that
-    changes.
+    """Returns the `Lifetime` of a record by testing whether its key exists just before each of its expiries.
+
+    These tests suffice, because without a write, a key can disappear only at an expiry.
     """
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
     expiring = versions.expiring_hash(record)

@@ -38,10 +38,11 @@ _REGISTER = bytes([REGISTER])
 
 
 def is_linearizable(record: bytes) -> bool:
-    """Returns whether a record belongs to a linearizable key: it has the linearizable flag, or is a register, the Paxos
-    record of release 0.4.0.
+    """Returns whether a record belongs to a linearizable key. Such a record has a special mark in its causal context, or is a
+    Paxos record of release 0.4.0.
 
-    The record may have all members or only some. Returns False for a mere change or stand-in: a delta, a patch or a stub.
+    The record of a collection may have all members or only some. Returns False for bytes that only describe a change, or that
+    only stand in for a large collection.
     """
     # hot path
     if not record:
@@ -67,11 +68,11 @@ def has_linearizable_flag(record: bytes) -> bool:
 
 
 def needs_conversion(record: bytes) -> bool:
-    """Returns whether the record is a register, the form in which release 0.4.0 has stored a linearizable key with its Paxos
-    ballots.
+    """Returns whether the record is a *register*: the old format in which release 0.4.0 has stored a linearizable key with
+    its Paxos ballots.
 
-    A node merges a peer's register, and never stores it as it is, because its promised ballot is the peer's. Only a step on
-    which the owners agree may change its state.
+    A node must merge a peer's register, and never store it unchanged, because the promised ballot in it belongs to the peer.
+    Only an update on which the owners agree may change the state in a register.
     """
     return record[_FORM] == _REGISTER  # hot path
 
@@ -80,8 +81,8 @@ def is_set_aside(record: bytes) -> bool:
     """Returns whether the record is a whole, non-linearizable state, which a merge with a linearizable record would leave
     out.
 
-    The node handles such a state separately (local/late_writes.py). Returns False for a large collection, which does merge,
-    because only its changes travel.
+    The node handles such a state separately (local/late_writes.py). Returns False for a large collection. Owners exchange
+    only the changes of a large collection, and a linearizable record merges these changes like any others.
     """
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False
@@ -92,8 +93,8 @@ def refuses(record: bytes, write: bytes) -> bool:
     """Returns whether an owner must refuse to merge `write` into its `record`, because the record is linearizable and the
     write is not.
 
-    A record with the linearizable flag still takes changes, such as deltas, and large collections. A register, the Paxos
-    record of release 0.4.0, refuses those, too.
+    A linearizable record in today's format refuses only an empty or a whole state. It still accepts a large collection, and a
+    write that only describes a change. A Paxos record of release 0.4.0 refuses every non-linearizable write.
     """
     if not is_linearizable(record) or is_linearizable(write):
         return False

@@ -49,9 +49,10 @@ CollectionChunk: TypeAlias = Callable[[bytes], bytes]  # gets the result so far,
 
 
 def is_behind(mirror: bytes, local: bytes) -> bool:
-    """Returns whether `mirror`, the copy of another owner's collection, is strictly older than this node's record `local`.
+    """Returns whether this node's record `local` has all changes of `mirror`, and more. `mirror` is the copy of another
+    owner's large collection. No member is read.
 
-    That means that `local` has all changes of the mirror, and more. No member is read.
+    Returns False if `local` is only a partial record, or is a Paxos record of release 0.4.0.
     """
     if not isinstance(mirror, IndexedCollection) or needs_conversion(local) or versions.is_partial(local):
         return False
@@ -62,7 +63,7 @@ def is_behind(mirror: bytes, local: bytes) -> bool:
 def may_be_long(local: bytes, record: bytes) -> bool:
     """Returns whether merging `record` into the collection `local` may remove many members and leave many others.
 
-    Such a merge has to run in chunks. This check reads no page.
+    Such a merge takes too long for one call, so it has to run in small parts. This check reads no page.
     """
     if type(local) is not IndexedCollection or not _may_end_members(record, local):
         return False
@@ -73,8 +74,9 @@ def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
     """Returns whether a merge with `record` may remove members of the large collection `state`, because `record` has changes
     that `state` lacks.
 
-    Returns False if `state` is too small to be compared by ranges, or `record` is no whole state. It also does if only one of
-    the two is linearizable, because the merge may then leave the other out (V10).
+    Returns False if `state` is below the size limit of `is_worth_ranges`, or if `record` is not the whole state of a key. It
+    also returns False if only one of the two is linearizable, because the merge may then ignore the non-linearizable one
+    (V10).
     """
     if not (is_worth_ranges(state) and is_state(record)):
         return False
@@ -85,10 +87,11 @@ def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
 
 
 def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
-    """Returns the deltas of this node's record `local` that `mirror` lacks. Applying them to the mirror gives the merge of
-    both.
+    """Returns the encoded changes of this node's record `local` that `mirror`, the copy of another owner's collection, lacks.
+    Applying these changes to `mirror` gives the merge of both records.
 
-    Returns None if `local` does not remember all these deltas.
+    Returns None if `local` does not remember all these changes, or if the two records differ in a way that no changes
+    describe.
     """
     if not local or deltas.is_delta(local):
         return [local] if local else []
@@ -104,10 +107,11 @@ def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
 
 
 def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Yields the chunks of work that merge this node's record `local` into `mirror`, the copy of another owner's record.
+    """Yields the *chunks*, small pieces of work, that merge this node's record `local` into `mirror`, the copy of another
+    owner's record.
 
-    Each chunk is a function from the result so far to the next result, starting with the mirror. Both the iterator and the
-    chunks read pages.
+    Each chunk is a function that takes the result so far, and returns the next result. The first chunk takes `mirror`. Both
+    this generator and the chunks may read pages from the disk.
     """
     if (missed := missed_deltas(mirror, local)) is not None:
         for at in range(0, len(missed), CHUNK_DELTAS):
@@ -138,8 +142,11 @@ def _outlives(state: IndexedCollection, other: IndexedCollection) -> bool:
 
 
 def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Yields chunks that merge two unlike records. If one record has replaced many members of the other, the first chunks
-    remove those members.
+    """Yields functions that merge the records `mirror` and `local` piece by piece, when the two cannot be compared page by
+    page.
+
+    Each function takes the result so far, starting with `mirror`, and returns the next result. If one record has replaced
+    many members of the other record, the first functions remove those members.
     """
     for state, other in (mirror, local), (local, mirror):
         if type(state) is not IndexedCollection or not _may_end_members(other, state):
@@ -152,11 +159,14 @@ def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]
 
 
 def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[CollectionChunk]:
-    """Yields the chunks of work that remove a collection's deleted or expired members, or the members of a hidden type.
+    """Yields functions that remove obsolete members of a collection piece by piece. Each function takes the result so far,
+    and returns the next result. Nothing is yielded if no removal is needed.
 
-    It yields nothing if no purge is needed. The purge gets a dot of `actor`, so other owners see that they lack it. The
-    caller passes 0 for `wall_ms` unless the state has the changes of all owners. With 0, only members that a DEL has ended
-    are removed.
+    A member is obsolete if it is deleted or expired, or if a write of another type has replaced it. The removal counts as a
+    write by `actor`, a new name in the version vector, so other owners notice that they lack it.
+
+    The caller passes 0 for `wall_ms` unless `state` has the changes of all owners. With 0, only the members that a `DEL` has
+    deleted are removed.
     """
     ended = Ended.at(state, wall_ms)
     head = StateHead.of(state)
@@ -194,10 +204,10 @@ def _as_purged(ended: Ended, result: bytes) -> bytes:
 def _chunks_without(
     state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides
 ) -> Iterator[CollectionChunk]:
-    """Yields chunks of work that remove the members for which `is_gone` is true. Each chunk is a function from the result so
-    far to the next result.
+    """Yields functions that remove from `state`, piece by piece, the versions of members for which `is_gone` is true. Each
+    function takes the result so far, and returns the next result.
 
-    If fewer members stay than go, the chunks copy those that stay into new trees instead.
+    If `sides` says that fewer versions stay than go, the functions copy the remaining versions into a new collection instead.
     """
     head = StateHead.of(state)
     if sides.fewer_are_left:
@@ -219,10 +229,11 @@ def _is_replaced(seen: Seen, kept: Container[Dot], version: Sibling) -> bool:
 
 
 def _dots_to_keep(record: bytes) -> Container[Dot]:
-    """Returns the dots of the record's living versions, so that a merge does not remove these versions from the other record,
-    which may also have them.
+    """Returns the ids of the versions that `record` still has. A merge with `record` must not remove these versions from
+    another copy of the key.
 
-    If the record is a collection that is large enough to be compared by ranges, the dots of its members are left out.
+    If `record` is a collection that reaches the size limit of `is_worth_ranges`, the result leaves out the versions of its
+    members.
     """
     if (indexed := as_indexed(record)) is None:
         return records.dots_in(versions.living_versions(records.head_of(record)))
@@ -230,12 +241,18 @@ def _dots_to_keep(record: bytes) -> Container[Dot]:
 
 
 def _instead(state: bytes, _result: bytes) -> bytes:
-    """Returns `state`, and discards the result so far. As a chunk, it chooses the state from which the next chunks go on."""
+    """Returns `state`, and ignores `_result`.
+
+    A long merge is a chain of functions, each of which gets the result of the previous function. In such a chain, this
+    function makes the next functions go on from `state`.
+    """
     return state
 
 
 def _changed(added: list[Sibling], lost: set[Sibling], head: StateHead, result: bytes) -> bytes:
-    """Returns the result so far with the versions `added`, without the versions `lost`, and with the context `head`."""
+    """Returns the collection `result` with the versions `added`, without the versions `lost`, and with the causal context in
+    `head`.
+    """
     return with_versions(as_indexed(result) or records.unpack(result), added, lost, head)
 
 
@@ -248,10 +265,11 @@ def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
 def _joined(
     mirror: IndexedCollection, local: IndexedCollection, both: Sequence[list[Sibling]], is_last: bool, result: bytes
 ) -> bytes:
-    """Merges some versions of the mirror and of the local record, and returns `result` with the differences applied.
+    """Does one piece of the merge of the collections `mirror` and `local`. `result` is the outcome of the earlier pieces, and
+    the function returns it with this piece applied.
 
-    `both` has the mirror's versions and the local record's versions for this chunk. The last chunk also merges the two
-    contexts.
+    `both` has the versions to merge in this piece: a list from `mirror`, and a list from `local`. With `is_last`, the
+    function also merges the causal contexts of the two collections.
     """
     joined = versions.merge_states(mirror.with_siblings(both[0]), local.with_siblings(both[1]))
     before = set(both[0])

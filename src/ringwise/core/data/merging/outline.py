@@ -34,9 +34,11 @@ _decode = msgpack.Decoder(_Outline).decode
 
 
 def outline(record: bytes, wall_ms: int) -> bytes:
-    """Returns the outline of a large collection: a small record that shows its existence, type and expiry, but no members.
+    """Returns the *outline* of a large collection: a small record that shows the key's existence, type and expiry, but no
+    members.
 
-    Any other record is returned unchanged. Raises PageUnreadable if a page cannot be read.
+    Any other record is returned unchanged. So is a collection that is small enough to be sent whole. Raises PageUnreadable if
+    a page cannot be read.
     """
     if type(record) is not IndexedCollection or record.encoded_size <= collection_sync.SENT_WHOLE_MAX:
         return record
@@ -47,9 +49,11 @@ def outline(record: bytes, wall_ms: int) -> bytes:
 
 
 def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that stand in an outline for all members of `body`, which is one type of the collection.
+    """Returns the versions that stand for all members of `body` in an *outline*, a small record that shows only a key's
+    existence, type and expiry. `body` has the members of one content type of `record`.
 
-    These are one placeholder member, and its expiry if all fields expire. The list is empty if the type has no members.
+    The first version is a dummy member. If all fields of a hash expire, a second version has the last of their expiries. The
+    list is empty if `body` has no visible members.
     """
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
@@ -78,7 +82,8 @@ def is_outline(record: bytes) -> bool:
 
 
 def whole_size_of(record: bytes) -> int:
-    """Returns about how many bytes the record takes when it is sent. For an outline, it returns the size of the whole
-    collection.
+    """Returns about how many bytes the record takes when it is sent.
+
+    If the record is an *outline*, a small stand-in for a large collection, the result is the size of that whole collection.
     """
     return _decode(record[COUNT_AT:]).size if is_outline(record) else records.size_of(record)

@@ -45,7 +45,9 @@ _CHANGE = bytes([REGISTER_CHANGE])
 
 
 class Register(NamedTuple):
-    """What an owner knows of a linearizable key."""
+    """Is the decoded Paxos record that an owner kept of a linearizable key up to release 0.4.0. It has a state, the ballot
+    that the owner has promised, and the ballot that it has accepted.
+    """
 
     promised: bytes  # the least ballot that the owner still accepts
     accepted: bytes  # the ballot of the state; NO_BALLOT if the state is from before the key became linearizable
@@ -53,7 +55,7 @@ class Register(NamedTuple):
     base: bytes = b""  # only with a fast ballot
 
     def encode(self) -> bytes:
-        """Returns the record of the key."""
+        """Encodes the ballots and the state as the record that is stored under the key."""
         state = self.state
         base = records.encoded(self.base)
         checksum = xxh3_64_digest(self.accepted + state[CHECKSUM])
@@ -66,7 +68,7 @@ class Register(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A change of a register in a log."""
+    """Is a commit log entry of release 0.4.0 that describes a change to the Paxos record of a linearizable key."""
 
     promised: bytes
     accepted: bytes
@@ -75,7 +77,9 @@ class Change(NamedTuple):
 
 
 def decode(record: bytes) -> Register:
-    """Returns the ballots and the state in a register. An ordinary record is returned as a register without ballots."""
+    """Decodes a *register*, the Paxos record of release 0.4.0, into its ballots and its state. Any other record becomes the
+    state of a register without ballots.
+    """
     if not needs_conversion(record):
         return Register(NO_BALLOT, NO_BALLOT, record)
     state = records.state_of(record)
@@ -111,11 +115,12 @@ def votes_needed(owners: int) -> int:
 
 
 def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], bytes], is_copy: bool) -> bytes:
-    """Merges two records of which at least one is a register, and neither has the linearizable flag.
+    """Merges two records of which at least one is a *register*, the Paxos record of release 0.4.0. Neither may be a
+    linearizable record in today's format.
 
-    If neither has accepted a state, their ordinary states are merged by `merge_ordinary`. Otherwise the state with the
-    greater ballot wins, unless `_newer` forbids that. `is_copy` means that `local` belongs to a new owner, which copies
-    `other` from an earlier owner, and always takes the later state.
+    If neither record has accepted a ballot, `merge_ordinary` merges their states. Otherwise the state with the greater
+    accepted ballot wins, unless `_newer` forbids that. `is_copy` means that `local` belongs to a new owner, which copies
+    `other` from an earlier owner. The greater accepted ballot then always wins.
     """
     mine = decode(local)
     theirs = decode(other)
@@ -127,23 +132,29 @@ def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], b
 
 
 def _taken_over(local: Register, other: Register) -> Register:
-    """Returns the register of a new owner after it has copied `other` from an earlier owner: the later state, with the
-    greater promise.
+    """Returns the Paxos record that a new owner of a key keeps after it has copied `other` from an earlier owner. `local` is
+    the new owner's own record.
 
-    The new owner replaces an owner that may have accepted this state. So it needs the state even if it has already promised a
-    greater ballot. That is safe, because no proposer has relied on the new owner's promise alone.
+    The result has the state with the greater accepted ballot, and the greater of the two promises. The new owner takes the
+    place of an owner that may have accepted that state. So it needs the state even if it has already promised a greater
+    ballot. Taking the state is safe, because no proposer has relied on the new owner's promise alone.
     """
     newest = max(local, other, key=lambda each: each.accepted)
     return newest._replace(promised=max(local.promised, other.promised))
 
 
 def _newer(local: Register, other: Register) -> Register:
-    """Returns the register that an owner keeps when a repair brings it `other`. It takes a state that was accepted later,
-    with two exceptions.
+    """Returns the Paxos record that an owner keeps when a repair brings it a peer's record `other`. `local` is the owner's
+    own record.
 
-    An owner that has promised a greater ballot keeps its own state, because the proposer of that ballot relies on what the
-    owner has told it. And a state with a fast ballot is not taken: it need not last, and this owner may have acknowledged an
-    ordinary write that the state lacks. Only a step decides about such a state (`LinearizableKeys.settle`).
+    The owner takes the peer's state if that state has a greater accepted ballot, with two exceptions.
+
+    The owner keeps its own state if it has promised a ballot above the peer's. The proposer of the promised ballot relies on
+    what the owner has told it.
+
+    The owner also keeps its own state if the peer's was accepted without a prepare. Paxos may never choose such a state, and
+    the owner may have acknowledged a non-linearizable write that the state lacks. Only an agreement of the owners decides
+    about such a state (`LinearizableKeys.settle`).
     """
     if other.accepted <= local.accepted or other.accepted < local.promised or is_fast(other.accepted):
         return local

@@ -28,7 +28,9 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp
 
 
 class DeadState(Struct, frozen=True):
-    """Keeps, in little memory, what is needed to make the remainder of an expired record: the record without its values (V12)."""
+    """Keeps, in little memory, what is needed to make the *remainder* of an expired record (V12). The remainder is a small
+    record that replaces the expired record, and has none of its values.
+    """
 
     state: Record  # Its values are empty, and it has only the versions of members that stay.
     first_stamp: int  # No version of the record has a smaller one.
@@ -37,8 +39,8 @@ class DeadState(Struct, frozen=True):
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> DeadState:
-        """Returns the dots, stamps and expiries of a record, without its values. The record must be deleted or expired at
-        `wall_ms`.
+        """Returns the `DeadState` of a record: the ids, timestamps and expiries of its versions, without their values. The
+        record must be deleted or expired at `wall_ms`.
 
         No page of a large collection is read.
         """
@@ -62,8 +64,8 @@ class DeadState(Struct, frozen=True):
     def has_remainder(self, wall_ms: int) -> bool:
         """Returns whether the record has values or members that its remainder could drop.
 
-        A member can be dropped only if an expiry has ended it, because only an expiry also ends the older versions that the
-        member hides.
+        A member can be dropped only if it has expired. A member may hide older versions of the key, which would come back
+        without it. Only an expiry removes those older versions, too.
         """
         content = list(filter(_is_content, self.state.siblings))
         if any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):
@@ -73,7 +75,8 @@ class DeadState(Struct, frozen=True):
     def remainder(self, dots: DotSource) -> bytes:
         """Returns the small record that replaces the expired record, with tombstones in place of its values and members.
 
-        The tombstones get new dots, so the caller must store the result before it writes the key again (V2).
+        The tombstones get new version ids from `dots`. The caller must store the result before it writes the key again, or
+        else the next write would get the same ids (V2).
         """
         siblings = self.state.siblings
         content = list(filter(_is_content, siblings))
@@ -96,8 +99,8 @@ def _is_content(version: Sibling) -> bool:
 
 
 def _without_expired_entries(rows: list[Sibling], wall_ms: int) -> list[Sibling]:
-    """Returns the versions of a hash without the values of its expired fields. Fields that were incremented are small, and
-    stay.
+    """Returns `rows`, the versions of a hash's fields, without the values of the fields that have expired by `wall_ms`.
+    Fields that were incremented keep their values, which are small.
     """
     fields = Fields(HASH, rows, wall_ms)
     ended = (each for each in map(fields.of, fields.by_name) if not (each.exists or each.was_added_to))

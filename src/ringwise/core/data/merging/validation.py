@@ -41,7 +41,11 @@ _NO_COUNTER = bytes(OTHERS_AT - COUNTER_AT)
 
 
 def check_record(record: bytes) -> int:
-    """Returns the greatest stamp in a record, those of ballots included. Raises RecordDamaged if no node would store it."""
+    """Checks a record that a client restores from a backup, and returns the greatest timestamp of its versions and its Paxos
+    ballots.
+
+    Raises RecordDamaged if the record is damaged, or is one that no node would store.
+    """
     if record[_FORM_AND_COUNT] == _OF_ONE_ACTOR and len(record) >= OTHERS_AT and record[_COUNTER] != _NO_COUNTER:
         # Most records are plain with one actor. In their other fields, any bytes are valid (bench/restore.py).
         if xxh3_64_digest(record[FORM_AT:]) != record[CHECKSUM]:
@@ -57,20 +61,27 @@ def check_record(record: bytes) -> int:
 
 
 def is_state(record: bytes) -> bool:
-    """Returns whether the record is the whole state of a key, rather than a delta, a patch, an excerpt, a stub or a register."""
+    """Returns whether the record is the whole state of a key.
+
+    Returns False for bytes that have only a change or only some members, for a stand-in for a large collection, and for a
+    Paxos record of release 0.4.0.
+    """
     return record[FORM_AT:COUNT_AT] in _STATES
 
 
 def is_state_or_delta(record: bytes) -> bool:
-    """Returns whether the record is a whole state or a delta. These carry versions, unlike a patch or a stub."""
+    """Returns whether the record is the whole state of a key, or a *delta*, one change to a large collection. Both kinds of
+    record contain whole versions.
+    """
     return record[FORM_AT:COUNT_AT] in _STATES_AND_DELTA
 
 
 def fits_collection(record: bytes) -> bool:
-    """Returns whether the members of a restored collection can be added to this checked record, which has everything but the
-    members.
+    """Returns whether the members of a collection that is being restored can be added to `record`. The record has everything
+    of the collection but its members, and has passed `check_record`.
 
-    The record must be in its canonical encoding. A register of release 0.4.0 must not keep an earlier ordinary record.
+    For a Paxos record of release 0.4.0, the result is True unless it still keeps the state from before its key became
+    linearizable. For any other record, the result is True if decoding and encoding it gives the same bytes.
     """
     if needs_conversion(record):
         return not conversion.hides_ordinary_state(record)

@@ -102,7 +102,9 @@ _OF_REMOVED = (*(kind.removal.encode() for kind in maps.KINDS.values()), _OF_EXP
 
 
 class Write(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A new version, and the context that it replaces (None: everything that the coordinator has)."""
+    """Describes a new version of a key. The version replaces the versions that the causal `context` has seen. If `context` is
+    None, it replaces all versions that the coordinator has.
+    """
 
     value: bytes
     content_type: str = ""
@@ -115,7 +117,9 @@ class Write(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def repetition_of(version: Sibling, context: Context, derived: bool = False) -> Write:
-    """Returns a `Write` that writes the value or tombstone of `version` again, under a new dot and with this context."""
+    """Returns a `Write` that writes the value or tombstone of `version` again, as a new version with the causal context
+    `context`.
+    """
     head = version.value, version.content_type, version.flags, version.expiry_ms, version.tombstone
     return Write(*head, context, derived)
 
@@ -131,7 +135,9 @@ def has_seen_all(record: bytes, other: bytes) -> bool:
 
 
 def unseen(siblings: list[Sibling], client: DotSet) -> list[Sibling]:
-    """Returns the siblings whose dots are not in `client`. A write keeps these, because its client has not seen them (V1)."""
+    """Returns the siblings that a client has not seen. `client` has the ids of the versions that it has seen. A write by that
+    client keeps the returned siblings (V1).
+    """
     return [sibling for sibling in siblings if not client.has(sibling.actor, sibling.counter)]
 
 
@@ -139,7 +145,7 @@ def merge(a: bytes, b: bytes) -> bytes:
     """Merges two records of a key, and returns the result. A version survives unless one record has seen it and no longer has
     it.
 
-    If only one record is linearizable, the other may be left out instead (V10).
+    If only one record is linearizable, the merge may instead ignore the non-linearizable record (V10).
     """
     # hot path
     if a == b or not b:
@@ -169,9 +175,10 @@ def merge(a: bytes, b: bytes) -> bytes:
 
 
 def copy_merge(local: bytes, other: bytes) -> bytes:
-    """Merges the record `other` of an earlier owner into the record `local` of a new owner, when a slot moves (T4).
+    """Merges the record `other` of an earlier owner into the record `local` of a new owner, when a hash slot moves (T4).
 
-    This differs from `merge` only for registers: the new owner takes the later accepted state, whatever it has promised.
+    This differs from `merge` only for Paxos records of release 0.4.0. The new owner takes the state with the greater accepted
+    ballot, even if it has promised a still greater ballot.
     """
     if local and other and (needs_conversion(local) or needs_conversion(other)):
         return _merge_registers(local, other, is_copy=True)
@@ -179,10 +186,10 @@ def copy_merge(local: bytes, other: bytes) -> bytes:
 
 
 def _merge_registers(local: bytes, other: bytes, is_copy: bool = False) -> bytes:
-    """Merges two records of which at least one is a register, the form of a linearizable key in release 0.4.0.
+    """Merges two records of which at least one is a *register*, the Paxos record of release 0.4.0.
 
-    If the other record has the linearizable flag, it has replaced the register, and is returned (V10). `is_copy` means that a
-    new owner copies from an earlier owner.
+    If one of the two is a linearizable record in today's format, that record has replaced the register, and is the result
+    (V10). `is_copy` means that `local` belongs to a new owner, which copies `other` from an earlier owner.
     """
     for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
         if each and each[FORM_AT] != EXCERPT and has_linearizable_flag(each):
@@ -191,8 +198,8 @@ def _merge_registers(local: bytes, other: bytes, is_copy: bool = False) -> bytes
 
 
 def with_linearizable_flag(record: bytes) -> bytes:
-    """Returns the record with the linearizable flag added to its context. Only a step on which the owners agree may make this
-    change.
+    """Returns the record with a mark in its causal context that makes the key linearizable. Only an update on which the
+    owners agree may add that mark.
     """
     if has_linearizable_flag(record):
         return record
@@ -208,8 +215,10 @@ def with_linearizable_flag(record: bytes) -> bytes:
 
 
 def supersedes(a: bytes, b: bytes) -> bool:
-    """Returns whether the plain record `a` replaces the plain record `b`: `a` has seen all dots of `b`, and `b` has not seen
-    the value of `a`.
+    """Returns whether the record `a` replaces the record `b`. That is so if `a` has seen all writes that `b` has seen, and
+    `b` has not seen the value of `a`.
+
+    Both records must have the encoding PLAIN, which holds one string value.
     """
     vector_b: dict[bytes, int] = dict(entries.iter_unpack(b[DOT_AT : DOT_AT + b[COUNT_AT] * ENTRY_BYTES]))
     seen = iter(entries.iter_unpack(a[DOT_AT : DOT_AT + a[COUNT_AT] * ENTRY_BYTES]))
@@ -221,7 +230,9 @@ def supersedes(a: bytes, b: bytes) -> bool:
 
 
 def merge_states(a: Record, b: Record) -> Record:
-    """Merges two decoded records. The result has seen the dots of both, and keeps each version that neither has replaced."""
+    """Merges two decoded records. The result has seen all writes that either record has seen, and keeps each version that
+    neither has replaced.
+    """
     dots_a = DotSet(a)
     dots_b = DotSet(b)
     alive = survivors(a, b, dots_b) | survivors(b, a, dots_a)
@@ -247,15 +258,17 @@ def survivors(mine: Record, other: Record, other_dots: DotSet) -> set[Sibling]:
 
 
 def reply_for(record: bytes, question: bytes) -> bytes | None:
-    """Returns what a reader lacks of the record, or None if it lacks nothing.
+    """Returns what another node lacks of `record`, or None if it lacks nothing.
 
-    `question` describes the reader's own copy, and comes from `collection_sync.question`.
+    `question` describes that node's own copy of the key, and comes from `collection_sync.question`.
     """
     return collection_sync.answer(record, question)
 
 
 def is_partial(record: bytes) -> bool:
-    """Returns whether the record is incomplete, because it has only the changes that its node got as a fallback node (V3)."""
+    """Returns whether the record is incomplete, because its node has only stood in for an owner of the key (a sloppy quorum).
+    Such a record has only the changes that the node got during that time (V3).
+    """
     indexed = as_indexed(record)
     if indexed is not None:
         return bool(indexed.partial)
@@ -324,9 +337,10 @@ def shows_anything(record: bytes, wall_ms: int) -> bool:
 
 
 def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns one version that stands for a large collection, with its type, stamp and expiry, or None if it has no members.
+    """Returns one version that stands for a large collection, with its type, timestamp and expiry. Returns None if the
+    collection has no members at `wall_ms`.
 
-    The version has an empty dot, because no caller uses the dot.
+    The version has an empty id, because no caller uses the id.
     """
     kind = indexed.kind
     try:
@@ -402,12 +416,16 @@ def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
 
 
 def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[bytes, ...]) -> list[Sibling] | None:
-    """Returns the few versions of a small collection that a change of some members has to examine.
+    """Returns the few versions of a small collection that a write of some members has to examine.
 
-    These are the members whose values begin with one of `starts`, all versions of other content types, and one member that
-    shows that the collection exists. Returns None if the caller has to examine the whole record: the collection is large, has
-    no version of `content_type`, or has fields with expiries; some members may have been deleted or have expired with the
-    key; or the key has another type.
+    The result has the members whose stored values begin with one of the prefixes `starts`, and all versions whose type is not
+    `content_type`. If needed, it also has one other member, which shows that the collection exists.
+
+    Returns None if the caller has to examine the whole record. That is so in these cases:
+
+    * The collection is large, or has fields with expiries.
+    * The collection has no version of `content_type`, or the key also has another type.
+    * A `DEL` or an expiry of the key may have removed some members.
     """
     # hot path
     if as_indexed(record) is not None:
@@ -445,8 +463,9 @@ def members_in(record: bytes, wall_ms: int) -> sets.Members:
 
 
 def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
-    """Returns the fields of the hash, sorted set, list or stream in a record, as `kind` chooses, even if the key currently
-    shows another type.
+    """Returns the fields of one collection in a record. `kind` chooses its type: a hash, a sorted set, a list or a stream.
+
+    The function returns these fields even if the key currently shows another type.
     """
     indexed = as_indexed(record)
     if indexed is None:
@@ -456,10 +475,11 @@ def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
 
 
 def beside_members(record: bytes) -> list[Sibling]:
-    """Returns the versions from which a write of another type, such as `SET` on a hash, chooses those that it replaces.
+    """Returns the versions of a record for a write that changes the key's type, such as `SET` on a hash. The write chooses
+    among them the versions that it replaces.
 
-    For a small record, these are all versions. In a large collection, one placeholder stands for all members of a type, so
-    that no page is read.
+    For a small record, the result has all versions. For a large collection, one placeholder stands for all members of each
+    type, so that no page is read.
     """
     indexed = as_indexed(record)
     return records.unpack(record).siblings if indexed is None else ended_members.beside_members(indexed)
@@ -507,13 +527,16 @@ def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
 def newest(record: bytes) -> Sibling | None:
     """Returns the record's newest plain value or tombstone, even if it has expired, or None if there is none.
 
-    Versions are compared by stamp, then by actor, then by counter.
+    Versions are compared by their timestamps, and then by their ids.
     """
     return newest_of(living_versions(record))
 
 
 def living_versions(record: bytes) -> Sequence[Sibling]:
-    """Returns the versions that no write has replaced, except for the members of a large collection or of a delta."""
+    """Returns the versions of the record that no write has replaced.
+
+    If the record is a large collection, or describes a change to one, the result leaves out the versions of members.
+    """
     if deltas.is_delta(record):
         return [sibling for sibling in deltas.decode_delta(record).siblings if not records.is_row(sibling)]
     indexed = as_indexed(record.collection if type(record) is records.LargeRegister else record)
@@ -532,9 +555,9 @@ def registers(record: bytes) -> list[Sibling]:
 def collection_origin(record: bytes, wall_ms: int) -> int:
     """Returns the *origin* to store with a new expiry of a collection, or 0 if the key has no collection and no HyperLogLog.
 
-    The origin is the stamp of the last write before the collection's first `EXPIRE`, and tells this collection from earlier
-    ones under the same key. So the new expiry cannot postpone the expiry of an earlier collection, which would bring its
-    members back (V7).
+    The origin is the timestamp of the last write before the collection's first `EXPIRE`. It tells this collection from
+    earlier collections under the same key. Without it, the new expiry could postpone the expiry of an earlier collection, and
+    so bring back that collection's members (V7).
     """
     indexed = as_indexed(record)
     living = records.unpack(head_of(record)).siblings if indexed is None else indexed.others
@@ -551,24 +574,28 @@ def values(record: bytes) -> list[Sibling]:
 
 
 def adds_sibling(before: bytes, after: bytes) -> bool:
-    """Returns whether a write has left several concurrent values, and has grown the record by more than SIBLING_HEAD_BYTES.
+    """Returns whether a write from the record `before` to the record `after` has left several concurrent values, and has
+    grown the record by more than SIBLING_HEAD_BYTES.
 
-    That limit keeps a deletion from counting, because a tombstone never grows a record that much.
+    The second condition excludes deletions, because a tombstone never grows a record that much.
     """
     return len(after) - records.size_of(before) > SIBLING_HEAD_BYTES and len(values(after)) > 1
 
 
 def version_at(record: bytes, actor: bytes, counter: int) -> Sibling | None:
-    """Returns the living version with this dot, or None if there is none. The members of a large collection are not searched."""
+    """Returns the record's version with the id (`actor`, `counter`), or None if the record has no such version. The members
+    of a large collection are not searched.
+    """
     return next((each for each in living_versions(record) if each.dot == (actor, counter)), None)
 
 
 def shadowing_stamp(state: bytes, record: bytes) -> int:
-    """Returns the stamp of the version in `state` that hides the newest value of `record`, or 0 if no version hides it (V5).
+    """Returns the timestamp of the version in `state` that hides a written value, or 0 if no version hides it (V5). The
+    written value is the newest value of `record`, which has been merged into `state` already.
 
-    `record` has been merged into `state` already. The hiding version may be a newer value, another type, or an expiry that
-    was set for an older value. If the state's only value is a different one, that value has replaced the written value, and
-    does not count as hiding it. An equal stamp can hide a value, because the actor then decides (V6).
+    The hiding version may be a newer value, another type, or an expiry that was set for an older value. A version with an
+    equal timestamp can hide the written value, because their ids then decide (V6). If `state` has only one value, and that is
+    not the written value, the result is 0. The written value was then replaced, and not hidden.
     """
     state = head_of(state)
     alive = values(state)
@@ -589,9 +616,10 @@ def is_replaced(record: bytes, state: bytes) -> bool:
 
 
 def is_hidden(record: bytes, state: bytes) -> bool:
-    """Returns whether the newest value of `record` is still in `state`, but a version with a greater stamp hides it.
+    """Returns whether the newest value of `record` is still in `state`, but a newer version hides it from clients. `record`
+    has been merged into `state` already.
 
-    Returns False if `state` is empty or a register.
+    Returns False if `state` is empty, or is a Paxos record of release 0.4.0.
     """
     if not state or state[FORM_AT] == REGISTER:
         return False
@@ -612,7 +640,8 @@ def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
 def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
     """Returns the versions from which the reply of `RW.GET` is made.
 
-    These are all versions of the record. If most fields of a large collection are absent, their versions are left out.
+    These are usually all versions of the record. If most fields of a large collection are removed or expired, the versions of
+    those fields are left out.
     """
     if type(record) is IndexedCollection and record.kind is not None:
         fields = maps.Fields.of_rows(record, wall_ms)
@@ -622,8 +651,8 @@ def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def latest(record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the reply of `RW.GET` in a bucket with the policy `lww`: a list with the version that `GET` shows (V6), or an
-    empty list.
+    """Returns the reply of `RW.GET` in a bucket with the policy `lww` (last write wins). The reply is a list with the version
+    that `GET` shows (V6), or an empty list if the key is absent.
     """
     return siblings(record, wall_ms)[:1] if visible_version(record, wall_ms) is not None else []
 
@@ -645,24 +674,24 @@ def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
 
 
 def has_no_expiry(record: bytes) -> bool:
-    """Returns True if the record is empty or plain, so that nothing in it can expire. False means only that it may have an
-    expiry.
+    """Returns True if the record is empty or has the encoding PLAIN, which cannot hold an expiry. False means only that the
+    record may have an expiry.
     """
     # hot path
     return not record or record[FORM_AT] == PLAIN
 
 
 def version_name(version: Sibling) -> str:
-    """Returns the dot of a version as text. No other write ever has this name (V2)."""
+    """Returns the id of a version as text. No other write ever has the same id (V2)."""
     return f"{version.actor.hex()}:{version.counter}"
 
 
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
-    """Returns the record of a linearizable key for reading, with its expiry postponed beyond `until_ms` if it would have
-    passed by then.
+    """Returns a copy of a linearizable key's record for reading, in which the key does not expire up to `until_ms`.
 
-    Such a key expires only by an agreed change (V10), so a command whose clock is ahead must still see the value. Hash fields
-    count as expired up to the time on which the owners have agreed.
+    A linearizable key expires only when its owners agree that it has expired (V10). So a command must still see the value,
+    even if the clock of its node is ahead. A hash field counts as expired only if the owners have agreed that its time has
+    passed.
     """
     record = with_agreed_fields(record)
     if has_no_expiry(record) or visible_version(head_of(record), until_ms) is not None:
@@ -682,8 +711,11 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
 
 
 def with_agreed_fields(record: bytes) -> bytes:
-    """Returns the record for reading, with its hash fields expired up to the time on which the owners have agreed, whatever
-    the clock says.
+    """Returns a copy of a linearizable key's record for reading, in which the clock does not decide which hash fields have
+    expired.
+
+    The record stores the time up to which its owners have agreed on expiries, and that time decides instead. A record without
+    expiring fields is returned unchanged.
     """
     expiring = expiring_hash(record) if record and record[FORM_AT] == ROWS else None
     return record if expiring is None else with_fields_at(expiring, sets.agreed_time(expiring.others))
@@ -699,11 +731,11 @@ def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
 
 
 def is_dead(record: bytes, wall_ms: int) -> bool:
-    """Returns whether tombstone collection may drop the record: it was last written before `wall_ms`, and all its values are
-    deleted or have expired by then (V8).
+    """Returns whether tombstone collection may drop the record (V8). That is so if the record was last written before
+    `wall_ms`, and all its values are deleted or have expired by then.
 
-    Returns False if its context has the dots of increments that a client's session has numbered. Without these dots, an
-    increment that the client repeats would count twice (V9).
+    Returns False if the record remembers the ids of increments that a client's session has numbered for safe retries. Without
+    these ids, an increment that the client repeats would count twice (V9).
     """
     # hot path
     if not record or (form := record[FORM_AT]) == PLAIN:
@@ -728,9 +760,10 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
 
 
 def with_removed_members(record: bytes) -> IndexedCollection | None:
-    """Returns the collection in indexed form if it still has versions of removed members, and otherwise None.
+    """Returns the record's collection as an `IndexedCollection` if it still has versions of removed members, and otherwise
+    None. The collection may have any size.
 
-    The removal of an incremented field leaves such a version (core/data/types/or_map.py). The collection may have any size.
+    For example, the removal of an incremented field leaves such a version (core/data/types/or_map.py).
     """
     if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
         return None
@@ -762,8 +795,8 @@ def digest_of_member(record: bytes, name: bytes) -> bytes:
 
 
 def without_members(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record without the versions of these members. Their dots stay in the context, so no other copy can bring
-    them back.
+    """Returns the record without the versions of the members `names`. Its causal context still counts these versions as seen,
+    so no merge with another copy can bring them back.
     """
     indexed = _index(record)
     if indexed is None:
@@ -822,9 +855,9 @@ def context_of_version(record: bytes, version: Sibling) -> Context:
 
 
 def _has_many_members(record: bytes) -> bool:
-    """Returns whether the record is a collection that is too large to be stored without separate pages.
+    """Returns whether the record is a collection that is so large that its members are stored in separate pages.
 
-    A client's context that had to leave out the dot of each of its members would be too long.
+    A client's causal context for one version of such a key cannot list each member as unseen, because it would be too long.
     """
     return (state := collection_in(record)) is not None and not is_inline(state)
 
@@ -852,24 +885,25 @@ def is_overtaken(context: Context, record: bytes) -> bool:
 
 
 def context_with_record(context: Context, record: bytes) -> Context:
-    """Returns the context extended by all dots that the record has seen."""
+    """Returns the causal context extended by all writes that the record has seen."""
     dots = DotSet(context)
     dots.update(seen_dots(record))
     return Context(*dots.lists(), max(context.stamp, max_stamp(record)))
 
 
 def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
-    """Returns the version with its increments and its expiry applied (V9), and the versions of the record from which that
-    result was made.
+    """Applies to a value `version` the increments and the expiry that `record` has for it (V9).
+
+    Returns a pair: the resulting version, and the versions of the record from which it was made.
     """
     return counters.with_contributions(version, living_versions(record))
 
 
 def context_with_version(context: Context, version: Sibling, record: bytes) -> Context:
-    """Returns the context extended by the dot of `version`, and by the earlier dots of its actor whose versions no longer
-    live in `record`.
+    """Returns a client's causal context extended so that it has seen `version`.
 
-    If the record has very many members, only the dot of `version` is added.
+    The result also covers the earlier writes of the same writer (`version.actor`), except those whose versions `record` still
+    has. If the record has very many members, only `version` is added.
     """
     if _has_many_members(record):
         return context_with_versions(context, [version])
@@ -884,7 +918,8 @@ def context_with_version(context: Context, version: Sibling, record: bytes) -> C
 def with_session_version(record: bytes, version: Sibling, covered: collection_changes.Covered) -> bytes:
     """Returns the record with `version` in place of the versions `covered`.
 
-    The version already has its dot, which a client's session has numbered (V9).
+    Unlike in other writes, the version already has its id. A client's session has chosen that id, so that a retry does not
+    count twice (V9).
     """
     if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
         return collection_changes.after_write(indexed, [version], covered, merge_states)
@@ -899,12 +934,14 @@ def with_session_version(record: bytes, version: Sibling, covered: collection_ch
 
 
 def last_counter(record: bytes, actor: bytes) -> int:
-    """Returns the greatest counter of an actor that the record has seen, or 0 if it has seen none."""
+    """Returns the greatest counter that the record's causal context has for `actor`, the name of a writer. Returns 0 if the
+    record has seen no write of that actor.
+    """
     return seen_dots(record).last_counters(actor).get(actor, 0)
 
 
 def context_with_versions(context: Context, versions: Iterable[Sibling]) -> Context:
-    """Returns the context extended by exactly the dots of these versions."""
+    """Returns the causal context extended so that it has seen these versions. No other write is added."""
     dots = DotSet(context)
     siblings = list(versions)
     dots.add(sorted(dots_in(siblings)))
@@ -912,7 +949,7 @@ def context_with_versions(context: Context, versions: Iterable[Sibling]) -> Cont
 
 
 def max_stamp(record: bytes) -> int:
-    """Returns the greatest stamp that the record has seen, or 0 for an empty record."""
+    """Returns the greatest timestamp of the writes that the record has seen, or 0 for an empty record."""
     if not record:
         return 0
     if record[FORM_AT] == PLAIN:
